@@ -187,25 +187,42 @@ impl Images {
     }
 
     async fn volumes_at_peers(&self, image: ImagePull<'_>) -> Option<Vec<String>> {
-        let routes = self.routes.get();
-        let deadline = Deadline::at((Instant::now() + self.timeout).into_std());
         let fields = serde_json::json!([
             image.space,
             image.image,
             image.digest,
             image.uses_credentials
         ]);
-        let query = Bytes::from(format!("{IMAGE_VOLUMES_QUERY}{fields}"));
+        let query = format!("{IMAGE_VOLUMES_QUERY}{fields}");
+        self.ask_peers(query, |_, answer| serde_json::from_slice(answer).ok()?)
+            .await
+    }
+
+    /// Sends a query to all live peers that run containers, and returns the first result that `read` finds in a response.
+    /// `read` also gets the peer's name. Peers that are down, or do not know the query, are skipped.
+    async fn ask_peers<T>(
+        &self,
+        query: String,
+        read: impl Fn(&str, &[u8]) -> Option<T>,
+    ) -> Option<T> {
+        let routes = self.routes.get();
+        let deadline = Deadline::at((Instant::now() + self.timeout).into_std());
+        let body = &Bytes::from(query.clone());
         let peers = routes
             .peers
             .values()
             .filter(|route| route.is_usable() && route.state.has_engine);
         let mut answers: FuturesUnordered<_> = peers
-            .map(|route| self.client.query(&route.peer, query.clone(), deadline))
+            .map(|route| async move {
+                let answer = self.client.query(&route.peer, body.clone(), deadline).await;
+                (&route.peer.name, answer)
+            })
             .collect();
-        while let Some(answer) = answers.next().await {
-            if let Ok(Ok(Some(paths))) = answer.map(|answer| serde_json::from_slice(&answer)) {
-                return Some(paths);
+        while let Some((name, answer)) = answers.next().await {
+            match answer.map(|answer| read(name, &answer)) {
+                Ok(Some(found)) => return Some(found),
+                Ok(None) => {}
+                Err(error) => tracing::info!(peer = name, query, %error, "query of a peer failed"),
             }
         }
         None
@@ -266,24 +283,11 @@ impl Capabilities for Images {
     }
 
     async fn resolve_local_image_at_peers(&self, image: &str) -> Vec<String> {
-        let routes = self.routes.get();
-        let deadline = Deadline::at((Instant::now() + self.timeout).into_std());
-        let query = Bytes::from(format!("{LOCAL_IMAGE_QUERY}{image}"));
-        let peers = routes
-            .peers
-            .values()
-            .filter(|route| route.is_usable() && route.state.has_engine);
-        let mut answers: FuturesUnordered<_> = peers
-            .map(|route| self.client.query(&route.peer, query.clone(), deadline))
-            .collect();
-        while let Some(answer) = answers.next().await {
-            match answer.map(|answer| serde_json::from_slice::<Vec<String>>(&answer)) {
-                Ok(Ok(digests)) if !digests.is_empty() => return digests,
-                Ok(_) => {}
-                Err(error) => tracing::info!(%image, %error, "image lookup on a peer failed"),
-            }
-        }
-        Vec::new()
+        let found = self.ask_peers(format!("{LOCAL_IMAGE_QUERY}{image}"), |_, answer| {
+            let digests: Vec<String> = serde_json::from_slice(answer).ok()?;
+            (!digests.is_empty()).then_some(digests)
+        });
+        found.await.unwrap_or_default()
     }
 
     async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
@@ -291,6 +295,14 @@ impl Capabilities for Images {
         let launch = launch.ok_or_else(|| no_containers(image))?;
         let digest = launch.resolve_public(image).await;
         digest.map_err(|error| Failure::from(&error))
+    }
+
+    async fn check_registry(&self, image: &str) -> Result<(), Failure> {
+        let Some(launch) = self.launchers.get(Kind::Container) else {
+            return Ok(());
+        };
+        let checked = launch.check_registry(image).await;
+        checked.map_err(|error| Failure::from(&error))
     }
 
     async fn pull_image(&self, pull: ImagePull<'_>) -> Result<Digest, Failure> {
@@ -370,33 +382,11 @@ impl Capabilities for Images {
         if let Some(missing) = self.missing_isolation().await {
             return Some(format!("this node lacks {missing}"));
         }
-        let routes = self.routes.get();
-        let deadline = Deadline::at((Instant::now() + self.timeout).into_std());
-        let peers = routes
-            .peers
-            .values()
-            .filter(|route| route.is_usable() && route.state.has_engine);
-        let mut answers: FuturesUnordered<_> = peers
-            .map(|route| async move {
-                let query = Bytes::from(ISOLATION_QUERY);
-                let answer = self.client.query(&route.peer, query, deadline).await;
-                (&route.peer.name, answer)
-            })
-            .collect();
-        while let Some((name, answer)) = answers.next().await {
-            match answer {
-                Ok(missing) if missing.is_empty() => {}
-                Ok(missing) => {
-                    let missing = String::from_utf8_lossy(&missing);
-                    return Some(format!("node {name} lacks {missing}"));
-                }
-                // A node that is down must not block deploys.
-                Err(error) => {
-                    tracing::info!(peer = name, %error, "isolation of a peer not checked");
-                }
-            }
-        }
-        None
+        let gap = self.ask_peers(ISOLATION_QUERY.to_owned(), |name, answer| {
+            let missing = String::from_utf8_lossy(answer);
+            (!missing.is_empty()).then(|| format!("node {name} lacks {missing}"))
+        });
+        gap.await
     }
 
     fn peer_hosts(&self) -> Vec<String> {

@@ -82,8 +82,7 @@ pub(crate) struct Backends<'a> {
     pub(crate) callers: Callers,
     /// The limits of callers, functions and spaces.
     pub(crate) quotas: Quotas,
-    /// Restricts the addresses that webhooks may call. `None` allows all.
-    #[cfg_attr(not(feature = "http"), expect(dead_code))]
+    /// Restricts the addresses of webhooks and registries. `None` allows all.
     pub(crate) outbound: Option<Arc<OutboundPolicy>>,
     /// Endpoints on other machines that containers must not reach.
     pub(crate) blocked: providers_local::BlockedDestinations,
@@ -353,6 +352,7 @@ impl Backends<'_> {
             settings: settings.docker.clone(),
             containers: settings.containers.clone(),
             blocked: self.blocked.clone(),
+            outbound: self.outbound.clone(),
             firewall_failures: self.firewall_failures.clone(),
             stop_grace: settings.executor.stop_grace,
             answer_limits,

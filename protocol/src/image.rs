@@ -196,6 +196,14 @@ pub fn format_digest(sha256: Digest) -> String {
     format!("sha256:{sha256}")
 }
 
+/// Whether a reference is in the repositories in which `hearth up` and `hearth build` name their images by default.
+pub fn is_build_name(reference: &str) -> bool {
+    // Podman puts local images under `localhost`.
+    let hosts = ["docker.io/", "index.docker.io/", "localhost/"];
+    let path = hosts.iter().find_map(|host| reference.strip_prefix(host));
+    path.unwrap_or(reference).starts_with("hearth/")
+}
+
 fn short_name(text: &str) -> Option<String> {
     let (repository, tag) = match text.rsplit_once(':') {
         Some((repository, tag)) if !tag.contains('/') => (repository, tag),

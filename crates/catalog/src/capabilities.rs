@@ -75,6 +75,14 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     /// `ImageNotFound` when the registry does not serve it, `EngineUnavailable` when it failed or this node runs no containers.
     async fn resolve_public_image(&self, image: &str) -> Result<String, Failure>;
 
+    /// Checks that a member may name the registry of an image reference, without connecting to it.
+    ///
+    /// # Errors
+    /// `ImageNotFound` if the registry has an internal address, and the operator has not configured it.
+    async fn check_registry(&self, _image: &str) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Downloads the blobs of an image into a space, and returns the digest of its configuration.
     ///
     /// # Errors

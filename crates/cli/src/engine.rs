@@ -166,7 +166,8 @@ impl Engine {
         limit: Duration,
     ) -> Result<String, Failure> {
         let id_file = tempfile::NamedTempFile::new().map_err(temporary_file_failure)?;
-        let latest = format!("{name}:latest");
+        // Members can guess this tag, so it stays in the repositories that nodes keep from them.
+        let latest = format!("hearth/{}:latest", name.trim_start_matches("hearth/"));
         let mut command = self.build_command(&build.dir);
         command
             .args(["--file", &build.dockerfile, "--tag", &latest])

@@ -9,6 +9,9 @@ pub enum Error {
     /// The registry does not have the image, or denies access to it.
     #[error("{0}")]
     NotFound(String),
+    /// The registry is at an address that the outbound policy blocks, or refers to one.
+    #[error("{0}")]
+    Forbidden(String),
     /// A transient failure of the image's source.
     #[error("{0}")]
     Unavailable(String),

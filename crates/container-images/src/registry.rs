@@ -2,17 +2,20 @@
 
 mod client;
 mod download;
+mod guard;
 mod response;
 mod retries;
 mod token;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;
+use http_client::OutboundPolicy;
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use reqwest::Response;
@@ -58,6 +61,10 @@ pub struct RemoteImage {
 pub struct RegistryOptions {
     /// Registries without TLS, as `HOST` or `HOST:PORT`, besides those on loopback.
     pub insecure: Vec<String>,
+    /// The registries for which the node's settings have credentials.
+    pub with_credentials: Vec<String>,
+    /// Restricts the registries that the operator has not configured; `None` allows all addresses.
+    pub policy: Option<Arc<OutboundPolicy>>,
     /// The directory of private CA certificates, laid out as `REGISTRY/*.crt`.
     pub certificates_dir: PathBuf,
     /// The timeout for each attempt to log in, fetch a manifest, or receive a blob's response head.
@@ -76,7 +83,30 @@ pub enum Credentials {
 }
 
 impl Registry {
-    /// Logs in to the registry of `image`. A `digest` replaces the image's tag.
+    /// Checks that a member may name the registry of `image`, without connecting to it.
+    ///
+    /// # Errors
+    /// Fails if the reference is invalid, or the policy blocks the registry's address.
+    pub async fn check_address(image: &str, options: &RegistryOptions) -> Result<(), Error> {
+        let image = image.to_owned();
+        let reference = blocking(move || manifest::parse_reference(&image)).await?;
+        let registry = reference.registry();
+        // An engine takes a first part with capital letters for a host.
+        if reference.repository().contains(char::is_uppercase) {
+            let why = format!("name is {:?}, expected lower case", reference.repository());
+            return Err(Error::Invalid(why));
+        }
+        let Some(policy) = client::policy_for(registry, options) else {
+            return Ok(());
+        };
+        let origin = client::parse_origin(&format!("https://{registry}"))?;
+        // A name that does not resolve in time counts as unknown.
+        let checked = tokio::time::timeout(options.timeout, guard::check_host(policy, &origin));
+        checked.await.unwrap_or(Ok(()))
+    }
+
+    /// Logs in to the registry of `image`. A `digest` replaces the image's tag. The policy applies to the URLs that the
+    /// registry refers to, but not to its own, which [`Registry::check_address`] checks before a function uses it.
     ///
     /// # Errors
     /// Fails if the reference is invalid, or the registry is unreachable or rejects the credentials.
@@ -92,13 +122,13 @@ impl Registry {
         let image = image.to_owned();
         let timeout = options.timeout;
         let options = options.clone();
-        let (reference, client) = blocking(move || {
+        let (reference, client, credentials) = blocking(move || {
             let mut reference = manifest::parse_reference(&image)?;
             if let Some(digest) = digest {
                 reference = reference.clone_with_digest(digest.to_string());
             }
-            let client = client::build(&reference, &options)?;
-            Ok((reference, client))
+            let client = client::build(&reference, &credentials, &options)?;
+            Ok((reference, client, credentials))
         })
         .await?;
         let registry = Self {
@@ -168,6 +198,13 @@ impl Registry {
         Err(manifest::nested_too_deeply())
     }
 
+    /// The registry and the repository, if the client has logged in.
+    pub(crate) fn private_repository(&self) -> Option<String> {
+        let reference = &self.reference;
+        let has_login = !matches!(self.credentials, Credentials::Anonymous);
+        has_login.then(|| format!("{}/{}", reference.registry(), reference.repository()))
+    }
+
     /// Streams a blob. The stream ends with an error if the blob has another digest.
     pub(crate) fn blob<'a>(&'a self, digest: &'a Digest) -> BoxStream<'a, Result<Bytes, Error>> {
         download::chunks(self, digest)
@@ -202,7 +239,7 @@ impl Registry {
 
     /// Requests one of the repository's `manifests` or `blobs`, from the byte at `offset`.
     async fn get(&self, kind: &str, name: &str, offset: usize) -> Result<Response, RequestError> {
-        let Client { http, origin } = &self.client;
+        let Client { http, origin, .. } = &self.client;
         let repository = self.reference.repository();
         let mut request = http.get(format!("{origin}/v2/{repository}/{kind}/{name}"));
         request = match &*self.authorization.lock() {

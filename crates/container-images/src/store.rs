@@ -23,9 +23,8 @@ use tokio::time::Instant;
 
 use self::add::LayerLease;
 pub use self::import::{Imported, Origin};
-use self::index::Index;
 pub use self::index::Tag;
-use self::load::is_private;
+use self::index::{Audience, Index};
 pub use self::load::private_id;
 use crate::digest::Digest;
 use crate::{Config, OwnerMap, manifest};
@@ -70,8 +69,8 @@ struct State {
     layers: BTreeMap<Digest, LayerSlot>,
     /// The layers that have a directory in `shifted`.
     shifted: BTreeSet<Digest>,
-    /// The layers that were added by a space's private image.
-    private_layers: BTreeSet<Digest>,
+    /// The layers that registries have served, each with the pulls that may therefore reuse it.
+    pulled_layers: BTreeSet<(Digest, Audience)>,
     /// The finished layers of unfinished pulls, with the time at which they were last needed; oldest first.
     finished: Vec<(Instant, LayerLease)>,
     uses: u64,
@@ -127,8 +126,9 @@ impl Store {
             }
             state.uses = state.uses.max(record.last_use);
             for (diff_id, bytes) in record.layers {
-                if is_private(&id) {
-                    state.private_layers.insert(diff_id.clone());
+                if record.audience != Audience::Nobody {
+                    let pulled = (diff_id.clone(), record.audience.clone());
+                    state.pulled_layers.insert(pulled);
                 }
                 state.layers.insert(diff_id, Arc::new(Some(bytes).into()));
             }

@@ -22,7 +22,7 @@ pub struct OutboundPolicy {
 }
 
 /// An entry of `outbound.allow`.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum AllowedTarget {
     Host(String),
     Network(IpNet),
@@ -44,6 +44,16 @@ impl OutboundPolicy {
         let allowed = allowed.iter().map(|entry| AllowedTarget::read(entry));
         let allowed = allowed.collect();
         Self { allowed, own }
+    }
+
+    /// Returns a policy that also allows these host names.
+    #[must_use]
+    pub fn with_hosts(&self, names: &[String]) -> Self {
+        let added = names.iter().cloned().map(AllowedTarget::Host);
+        Self {
+            allowed: self.allowed.iter().cloned().chain(added).collect(),
+            own: Arc::clone(&self.own),
+        }
     }
 
     /// Checks a URL whose host is an IP literal, which bypasses the resolver.

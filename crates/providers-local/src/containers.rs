@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use blob_store::Packages;
 use config::settings::{ContainersSettings, DockerSettings};
+use http_client::OutboundPolicy;
 use protocol::function::{ContainerProvider, Contract, Provider, SECRETS_VARIABLE};
 use protocol::hint::QUOTED_OUTPUT;
 use protocol::{Function, Generation, NodeId, Phases};
@@ -49,6 +50,8 @@ pub struct Setup {
     pub containers: ContainersSettings,
     /// Destinations on other machines that containers must not reach.
     pub blocked: BlockedDestinations,
+    /// Restricts the addresses of registries. `None` allows all.
+    pub outbound: Option<Arc<OutboundPolicy>>,
     /// Receives the bridges whose firewall rules could not be set, each with the error.
     pub firewall_failures: watch::Sender<BTreeMap<String, String>>,
     /// The grace period between the stop signal and the kill.

@@ -401,6 +401,10 @@ impl Launch for Docker {
         unrestricted::resolve_local(&self.shared.engine, &self.shared.setup.settings, image).await
     }
 
+    async fn check_registry(&self, image: &str) -> Result<(), Error> {
+        crate::containers::registry::check_address(&self.shared.setup, image).await
+    }
+
     async fn pull_into_space(
         &self,
         pull: protocol::image::ImagePull<'_>,
@@ -421,7 +425,7 @@ impl Launch for Docker {
 
     async fn resolve_public(&self, image: &str) -> Result<String, Error> {
         let Shared { engine, setup, .. } = &*self.shared;
-        let registries = registry_options(&setup.settings, &setup.containers);
+        let registries = registry_options(setup);
         unrestricted::resolve_public(engine, &setup.settings, &registries, image).await
     }
 }

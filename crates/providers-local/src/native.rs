@@ -366,6 +366,10 @@ impl Launch for Native {
         self.0.images.resolve_local(image).await
     }
 
+    async fn check_registry(&self, image: &str) -> Result<(), Error> {
+        crate::containers::registry::check_address(&self.0.setup, image).await
+    }
+
     async fn pull_into_space(
         &self,
         pull: protocol::image::ImagePull<'_>,

@@ -317,6 +317,14 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         })
     }
 
+    /// Checks that a member may name the registry of an image reference, without connecting to it.
+    ///
+    /// # Errors
+    /// [`Error::ImageNotFound`] if the registry has an internal address, and the operator has not configured it.
+    async fn check_registry(&self, _image: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Downloads the blobs of an image into a space, and returns the digest of its configuration.
     ///
     /// # Errors

@@ -13,8 +13,8 @@ use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 use providers_local::is_bridge;
 
-/// Returns the policy for webhooks, callbacks and destinations. Returns `None` if authentication is off, because every
-/// caller is trusted then.
+/// Returns the policy for webhooks, callbacks, destinations and registries. Returns `None` if authentication is off,
+/// because every caller is trusted then.
 pub(crate) fn outbound(
     settings: &Settings,
     membership: &Membership,

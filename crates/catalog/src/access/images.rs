@@ -1,6 +1,6 @@
 //! Access control for images. Only the spaces in `docker.spaces` may use imported images and the node's registry
 //! credentials. Every space may use base images, shared images, an engine's local images, public images and its own
-//! uploads.
+//! uploads. Members cannot name an engine's copy of what `hearth up` has built, or a registry at an internal address.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,8 +9,9 @@ use accounts::records::user;
 use accounts::{Role, UserId};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use protocol::image::{ImagePull, declared_volumes, parse_digest};
-use protocol::{ErrorCode, Failure, Space};
+use protocol::function::Provider;
+use protocol::image::{ImagePull, declared_volumes, is_build_name, parse_digest};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, Space};
 use serde::Deserialize;
 
 use crate::{Change, Error, Images};
@@ -100,6 +101,13 @@ impl Images<'_> {
         image: &str,
         is_privileged: bool,
     ) -> Result<String, Error> {
+        if !self.catalog.has_admin_rights()
+            && let Err(denial) = self.check_name(image).await
+            && self.shared_reference(image).await?.is_none()
+        {
+            let digest = Box::pin(self.resolve_denied(space, image, is_privileged)).await?;
+            return digest.ok_or(Error::Image(denial));
+        }
         let is_base = self.catalog.access.base_images.contains(image);
         if !is_base && let Some(digest) = self.resolve_uploaded(space, image, is_privileged).await?
         {
@@ -121,6 +129,58 @@ impl Images<'_> {
             self.catalog.cluster.resolve_image(&name).await
         };
         resolved.map_err(Error::Image)
+    }
+
+    /// Checks that engines and registries may be asked for a reference that a member has chosen.
+    async fn check_name(self, image: &str) -> Result<(), Failure> {
+        if !is_build_name(image) {
+            return self.catalog.cluster.check_registry(image).await;
+        }
+        Err(Failure::new(
+            ErrorCode::ImageNotFound,
+            Component::Provider,
+            Effect::Refused,
+            format!(
+                "image {image} was not uploaded to this space, and only admins can use a build in a node's engine: deploy with `hearth up`, or ask an admin to run `hearth image share`"
+            ),
+        ))
+    }
+
+    /// Resolves a reference that has failed [`Self::check_name`], if the space may use it nevertheless.
+    async fn resolve_denied(
+        self,
+        space: &Space,
+        image: &str,
+        is_privileged: bool,
+    ) -> Result<Option<String>, Error> {
+        // A node that cannot load a stored image tries its registry. Podman's prefix for local images is allowed anyway.
+        let is_build = is_build_name(image);
+        if !is_build && !image.starts_with("localhost/") {
+            return Ok(None);
+        }
+        if let Some(digest) = self.resolve_uploaded(space, image, is_privileged).await? {
+            return Ok(Some(digest));
+        }
+        if self.uses_private_images(space).await?
+            && let Some(digest) = self.resolve_imported(image).await?
+        {
+            return Ok(Some(digest));
+        }
+        if !is_build {
+            let here = self.catalog.cluster.resolve_local_image(image).await;
+            return self.resolve_in_engines(image, here.ok()).await;
+        }
+        // Members can still update a function whose build an admin has deployed.
+        let mut deployed = self.catalog.known_functions(space);
+        deployed.retain(|function| image_name(function) == Some(image));
+        if deployed.is_empty() {
+            return Ok(None);
+        }
+        let digest = self.catalog.cluster.resolve_image(image).await.ok();
+        Ok(digest.filter(|digest| {
+            let mut deployed = deployed.iter();
+            deployed.any(|function| function.image_digest() == Some(digest.as_str()))
+        }))
     }
 
     /// Reads the `VOLUME` paths of an image that a reference has resolved to.
@@ -201,22 +261,17 @@ impl Images<'_> {
         image: &str,
     ) -> Result<String, Error> {
         let here = self.catalog.cluster.resolve_local_image(image).await;
-        let digests = match &here {
-            Ok(digests) if !digests.is_empty() => digests.clone(),
-            _ => {
-                self.catalog
-                    .cluster
-                    .resolve_local_image_at_peers(image)
-                    .await
-            }
-        };
-        if let Some(digest) = digests.first()
-            && !self.is_imported(&digests).await?
+        if let Some(digest) = self
+            .resolve_in_engines(image, here.as_ref().ok().cloned())
+            .await?
         {
-            return Ok(digest.clone());
+            return Ok(digest);
         }
         let mut failure = match self.catalog.cluster.resolve_public_image(image).await {
-            Ok(digest) => return Ok(digest),
+            Ok(digest) => {
+                Box::pin(self.require_served(space, image, &digest)).await?;
+                return Ok(digest);
+            }
             // Report the engine's error first, since an unavailable engine may have the image.
             Err(failure) => here.err().unwrap_or(failure),
         };
@@ -230,6 +285,59 @@ impl Images<'_> {
             ));
         }
         Err(Error::Image(failure))
+    }
+
+    /// Resolves a reference to an image that an engine has, and that was not imported. `here` is the result for this node.
+    async fn resolve_in_engines(
+        self,
+        image: &str,
+        here: Option<Vec<String>>,
+    ) -> Result<Option<String>, Error> {
+        let digests = match here {
+            Some(digests) if !digests.is_empty() => digests,
+            _ => {
+                self.catalog
+                    .cluster
+                    .resolve_local_image_at_peers(image)
+                    .await
+            }
+        };
+        let is_imported = self.is_imported(&digests).await?;
+        Ok(digests.into_iter().next().filter(|_| !is_imported))
+    }
+
+    /// Nodes find images by digest, and anybody who knows a private image's manifest can serve it. So if the cluster has
+    /// the digest from another source, the registry must prove that it has the layers, by sending them to the space.
+    async fn require_served(self, space: &Space, image: &str, digest: &str) -> Result<(), Error> {
+        // Docker Hub accepts no manifest without its layers.
+        let Some(host) = registry_of(image) else {
+            return Ok(());
+        };
+        let mut is_foreign = self.resolve_imported(digest).await?.is_some();
+        let registry = self.catalog.registry.get();
+        for found in registry.iter().chain(registry.published()) {
+            let function = &*found.function;
+            if function.image_digest() == Some(digest) {
+                if function.space == *space {
+                    return Ok(());
+                }
+                is_foreign |= image_name(function).and_then(registry_of) != Some(host);
+            }
+        }
+        if is_foreign {
+            let pull = ImagePull {
+                space,
+                image,
+                digest,
+                uses_credentials: false,
+            };
+            self.catalog
+                .cluster
+                .pull_image(pull)
+                .await
+                .map_err(Error::Image)?;
+        }
+        Ok(())
     }
 
     async fn is_imported(self, digests: &[String]) -> Result<bool, Error> {
@@ -251,6 +359,20 @@ impl Images<'_> {
         }
         Ok(())
     }
+}
+
+fn image_name(function: &Function) -> Option<&str> {
+    match &function.provider {
+        Provider::Container(container) => Some(&container.image),
+        _ => None,
+    }
+}
+
+/// The host of a reference's registry; `None` for Docker Hub.
+fn registry_of(image: &str) -> Option<&str> {
+    let (host, _) = image.split_once('/')?;
+    let is_host = host.contains(['.', ':']) || host == "localhost";
+    (is_host && !matches!(host, "docker.io" | "index.docker.io")).then_some(host)
 }
 
 /// Appends `:latest` to a reference without a tag or digest.

@@ -7,6 +7,8 @@ use accounts::UserId;
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use protocol::image::ImagePull;
+use protocol::package::Digest;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use serde_json::{Value, json};
 use store::{MemoryStore, Store};
@@ -24,6 +26,15 @@ fn digests_if(image: &str, prefixes: &[&str]) -> Vec<String> {
     Vec::from_iter(is_there.then(|| format!("digest-of-{image}")))
 }
 
+fn not_found(why: &str) -> Failure {
+    Failure::new(
+        ErrorCode::ImageNotFound,
+        Component::Provider,
+        Effect::Refused,
+        why,
+    )
+}
+
 #[boxed_async]
 impl Capabilities for Images {
     async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
@@ -34,7 +45,10 @@ impl Capabilities for Images {
     }
 
     async fn resolve_local_image(&self, image: &str) -> Result<Vec<String>, Failure> {
-        Ok(digests_if(image, &["built", "loaded"]))
+        Ok(digests_if(
+            image,
+            &["built", "loaded", "hearth/", "localhost/built"],
+        ))
     }
 
     async fn resolve_local_image_at_peers(&self, image: &str) -> Vec<String> {
@@ -42,9 +56,25 @@ impl Capabilities for Images {
     }
 
     async fn resolve_public_image(&self, image: &str) -> Result<String, Failure> {
-        let code = ErrorCode::ImageNotFound;
-        let denied = || Failure::new(code, Component::Provider, Effect::Refused, "denied");
+        let denied = || not_found("denied");
+        if let Some((_, copied)) = image.split_once(".test/copy-of-") {
+            return Ok(format!("digest-of-{copied}"));
+        }
         digests_if(image, &["public"]).pop().ok_or_else(denied)
+    }
+
+    async fn check_registry(&self, image: &str) -> Result<(), Failure> {
+        if image.starts_with("localhost") {
+            return Err(not_found("not in outbound.allow"));
+        }
+        Ok(())
+    }
+
+    async fn pull_image(&self, pull: ImagePull<'_>) -> Result<Digest, Failure> {
+        if pull.image.starts_with("mirror.test/") {
+            return Ok(Digest([0; 32]));
+        }
+        Err(not_found("the registry lacks a layer"))
     }
 
     async fn import_image(
@@ -358,6 +388,60 @@ async fn every_space_uses_public_local_base_and_shared_images() {
     assert!(!scene.may_use(&space, "tool").await);
     let again = admin.images().unshare("tool").await.unwrap_err();
     assert_eq!(again.code(), ErrorCode::NotFound);
+}
+
+/// Registers a function, and returns the message if its image is rejected.
+async fn image_error(catalog: &Catalog, space: &str, image: &str) -> Option<String> {
+    let id = format!("f{}", rand::random::<u64>());
+    let function = container(space, &id, json!({ "image": image }), &[]);
+    let error = catalog.create(function).await.err()?;
+    assert_eq!(error.field(), Some("provider.image"), "{error}");
+    Some(error.to_string())
+}
+
+#[tokio::test]
+async fn member_uses_a_build_in_the_engine_only_where_an_admin_has_deployed_or_shared_it() {
+    let scene = Scene::start(|_| {});
+    let Scene { admin, member, .. } = &scene;
+    let personal = scene.user("member").await;
+    assert_eq!(image_error(admin, "shop", "hearth/shop").await, None);
+    assert_eq!(image_error(member, "shop", "hearth/shop").await, None);
+    for space in ["team", &personal] {
+        for image in [
+            "hearth/shop",
+            "docker.io/hearth/shop:1",
+            "localhost/hearth/shop",
+        ] {
+            let error = image_error(member, space, image).await.unwrap();
+            assert!(error.contains("only admins"), "{space} {image}: {error}");
+        }
+    }
+    admin.images().share("hearth/shop").await.unwrap();
+    assert_eq!(image_error(member, &personal, "hearth/shop").await, None);
+}
+
+#[tokio::test]
+async fn only_admins_name_a_registry_at_an_internal_address() {
+    let Scene { admin, member, .. } = &Scene::start(|_| {});
+    for image in ["localhost:5000/app", "localhost/app"] {
+        let error = image_error(member, "team", image).await.unwrap();
+        assert!(error.contains("outbound.allow"), "{image}: {error}");
+        assert_eq!(image_error(admin, "team", image).await, None);
+    }
+    assert_eq!(image_error(member, "team", "localhost/built").await, None);
+}
+
+#[tokio::test]
+async fn manifest_of_a_private_image_is_not_enough_to_run_it() {
+    let scene = Scene::start(|_| {});
+    let Scene { admin, member, .. } = &scene;
+    let space = scene.user("member").await;
+    assert_eq!(image_error(admin, "shop", "payroll").await, None);
+    let error = image_error(member, &space, "own.test/copy-of-payroll").await;
+    assert!(error.unwrap().contains("lacks a layer"));
+    for image in ["own.test/copy-of-unknown", "mirror.test/copy-of-payroll"] {
+        assert_eq!(image_error(member, &space, image).await, None, "{image}");
+    }
 }
 
 #[tokio::test]

@@ -172,6 +172,17 @@ async fn sent_image_serves_only_its_space() {
 }
 
 #[tokio::test]
+async fn member_runs_a_build_after_uploading_it() {
+    let Scene { member, .. } = &Scene::start();
+    let built = || function("team", "hearth/app:1", &[]);
+    let refused = member.create(built()).await.unwrap_err();
+    assert_eq!(refused.field(), Some("provider.image"));
+    let digest = send(member, "hearth/app:1").await;
+    let stored = member.create(built()).await.unwrap();
+    assert_eq!(stored.record.image_digest(), Some(digest.as_str()));
+}
+
+#[tokio::test]
 async fn privileged_function_ignores_a_name_that_a_member_set() {
     let Scene { admin, member, .. } = &Scene::start();
     let privileged = || function("team", "app:1", &["SYS_ADMIN"]);

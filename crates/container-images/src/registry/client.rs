@@ -2,16 +2,19 @@
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use http_client::UrlSource;
+use http_client::{OutboundPolicy, UrlSource};
 use oci_spec::distribution::Reference;
 use reqwest::Certificate;
 use reqwest::redirect::Policy;
 use support::root_cause;
+use url::Url;
 
-use super::RegistryOptions;
+use super::guard::Guard;
+use super::{Credentials, RegistryOptions};
 use crate::Error;
 
 /// A download that pauses for this long has failed.
@@ -21,10 +24,16 @@ pub(super) struct Client {
     pub(super) http: reqwest::Client,
     /// Scheme, host and port of the registry.
     pub(super) origin: String,
+    /// `None` if the registry may refer to any address.
+    pub(super) guard: Option<Arc<Guard>>,
 }
 
 /// Blocks while it reads certificates.
-pub(super) fn build(reference: &Reference, options: &RegistryOptions) -> Result<Client, Error> {
+pub(super) fn build(
+    reference: &Reference,
+    credentials: &Credentials,
+    options: &RegistryOptions,
+) -> Result<Client, Error> {
     let registry = reference.registry();
     let dir = options.certificates_dir.join(registry);
     let unusable = |error: &dyn std::error::Error| {
@@ -38,17 +47,55 @@ pub(super) fn build(reference: &Reference, options: &RegistryOptions) -> Result<
     let has_tls = uses_tls(registry, &options.insecure, !authorities.is_empty());
     let scheme = if has_tls { "https" } else { "http" };
     let origin = format!("{scheme}://{}", reference.resolve_registry());
+    let mut guard = None;
+    if let (Credentials::Anonymous, Some(policy)) = (credentials, policy_for(registry, options)) {
+        guard = Guard::new(policy, parse_origin(&origin)?).map(Arc::new);
+    }
     // A user names the image, but registries are reached as a container engine reaches them: through the operator's proxy.
     let http = http_client::build(&UrlSource::Operator, |mut builder| {
         for pem in &authorities {
             builder = builder.tls_certs_merge(Certificate::from_pem_bundle(pem)?);
         }
         // Registries redirect to their storage. The client sends no credentials to another host.
-        let builder = builder.redirect(Policy::default());
+        let builder = match &guard {
+            Some(guard) => builder
+                .dns_resolver(Arc::new(guard.policy.clone()))
+                .redirect(checked_redirects(Arc::clone(guard))),
+            None => builder.redirect(Policy::default()),
+        };
         builder.read_timeout(READ_TIMEOUT).build()
     });
     let http = http.map_err(|error| unusable(&error))?;
-    Ok(Client { http, origin })
+    Ok(Client {
+        http,
+        origin,
+        guard,
+    })
+}
+
+/// The policy that applies to a registry. None applies to Docker Hub, or to a registry that the operator has configured.
+pub(super) fn policy_for<'a>(
+    registry: &str,
+    options: &'a RegistryOptions,
+) -> Option<&'a OutboundPolicy> {
+    let policy = options.policy.as_deref()?;
+    let mut listed = options.insecure.iter().chain(&options.with_credentials);
+    let is_trusted = registry == "docker.io"
+        || listed.any(|name| name.eq_ignore_ascii_case(registry))
+        || options.certificates_dir.join(registry).is_dir();
+    (!is_trusted).then_some(policy)
+}
+
+pub(super) fn parse_origin(origin: &str) -> Result<Url, Error> {
+    Url::parse(origin)
+        .map_err(|error| Error::Invalid(format!("the registry {origin} is invalid: {error}")))
+}
+
+fn checked_redirects(guard: Arc<Guard>) -> Policy {
+    Policy::custom(move |attempt| match guard.check(attempt.url()) {
+        Ok(()) => Policy::default().redirect(attempt),
+        Err(error) => attempt.error(error),
+    })
 }
 
 fn read_authorities(dir: &Path) -> io::Result<Vec<Vec<u8>>> {

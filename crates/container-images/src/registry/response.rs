@@ -1,5 +1,6 @@
 //! Reads the responses of a registry, and classifies its failures.
 
+use http_client::find_forbidden;
 use reqwest::Response;
 use serde_json::Value;
 use support::root_cause;
@@ -23,6 +24,9 @@ impl RequestError {
     pub(super) fn classify(self) -> Error {
         match self {
             Self::Unauthorized => Error::NotFound(self.to_string()),
+            Self::Transport(error) if error.is_redirect() || find_forbidden(&error).is_some() => {
+                Error::Forbidden(root_cause(&error).to_string())
+            }
             Self::Transport(_) => Error::Unavailable(self.to_string()),
             Self::Other(error) => error,
         }

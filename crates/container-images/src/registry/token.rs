@@ -43,6 +43,9 @@ pub(super) async fn request(
             Credentials::Anonymous | Credentials::IdentityToken(_) => Authorization::None,
         });
     };
+    if let (Some(guard), Ok(url)) = (&client.guard, realm.parse()) {
+        guard.check(&url)?;
+    }
     let scope = format!("repository:{}:pull", reference.repository());
     let mut fields = vec![("scope", scope.as_str())];
     if let Some(service) = parameter(challenge, "service") {

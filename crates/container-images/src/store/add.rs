@@ -5,7 +5,7 @@ use std::io::{Cursor, Read};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::index::{Index, Record, Tag};
+use super::index::{Audience, Index, Record, Tag};
 use super::{Image, LayerSlot, Store, private_id};
 use crate::blob::blocking;
 use crate::budget::Budget;
@@ -30,6 +30,7 @@ pub(super) struct NewImage {
     pub(super) tags: Vec<String>,
     /// The owning space, if the image is private.
     pub(super) space: Option<String>,
+    pub(super) audience: Audience,
 }
 
 impl NewImage {
@@ -184,6 +185,7 @@ fn insert(index: &mut Index, images: &[NewImage], last_use: u64, imported_at: Sy
             Record {
                 config,
                 layers,
+                audience: image.audience.clone(),
                 last_use,
                 used_at: None,
             },

@@ -176,8 +176,8 @@ impl State {
         });
         let unused: Vec<Digest> = unused.map(|(diff_id, _)| diff_id).collect();
         let present = &self.layers;
-        self.private_layers
-            .retain(|diff_id| present.contains_key(diff_id));
+        self.pulled_layers
+            .retain(|(diff_id, _)| present.contains_key(diff_id));
         unused
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 
 use super::add::NewImage;
+use super::index::Audience;
 use super::{Image, Store};
 use crate::archive::{Archive, ArchivedImage};
 use crate::blob::blocking;
@@ -97,6 +98,7 @@ impl Store {
                 digests: image.digests,
                 tags,
                 space: None,
+                audience: Audience::Nobody,
             });
         }
         // Frees the archive's space before the commit would write it to the disk.

@@ -28,11 +28,26 @@ pub(super) struct Record {
     pub(super) config: Config,
     /// Diff ids and sizes in bytes, lowest first.
     pub(super) layers: Vec<(Digest, u64)>,
+    #[serde(default)]
+    pub(super) audience: Audience,
     /// Higher for an image that was used later. A use alone does not write the file.
     pub(super) last_use: u64,
     /// When the image was last leased, if that was since the store was opened.
     #[serde(skip)]
     pub(super) used_at: Option<Instant>,
+}
+
+/// The pulls that may reuse an image's layers without downloading them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Audience {
+    /// The image came from an archive, an engine or a peer.
+    #[default]
+    Nobody,
+    /// The image was pulled from this repository with the node's credentials.
+    Repository(String),
+    /// The image was pulled without credentials.
+    Everybody,
 }
 
 /// The name of an imported image.

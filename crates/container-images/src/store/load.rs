@@ -1,15 +1,15 @@
 //! Loads an image from the cluster's blobs. Knowing a digest does not grant access to a space's image or its layers.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::Read;
 use std::sync::Arc;
 
 use super::add::NewImage;
-use super::{Image, LayerSlot, Store};
+use super::index::Audience;
+use super::{Image, Store};
 use crate::Error;
-use crate::blob::{self, blocking};
+use crate::blob::blocking;
 use crate::budget::Budget;
-use crate::digest::{Digest, HashingReader};
 use crate::manifest::{self, Configuration};
 
 impl Store {
@@ -36,7 +36,6 @@ impl Store {
         let (budget, _guard) = Budget::new("the unpacked image", self.0.bytes_max);
         let mut leases = Vec::new();
         for (diff_id, file) in configuration.diff_ids.clone().into_iter().zip(layers) {
-            let _slot = space.map(|_| self.mark_private(&diff_id));
             let blob = std::future::ready(Ok(file));
             leases.push(self.add_layer(diff_id, blob, &budget).await?);
         }
@@ -46,44 +45,13 @@ impl Store {
             digests: Vec::from_iter(space.is_none().then(|| digest.to_owned())),
             tags: Vec::new(),
             space: space.map(str::to_owned),
+            audience: Audience::Nobody,
         };
         Ok(self.commit(vec![image]).await?.remove(0))
-    }
-
-    /// Whether a layer belongs only to private images. A pull must then download it to prove that the registry has it
-    /// too.
-    pub(super) fn needs_proof(&self, diff_id: &Digest) -> bool {
-        let state = self.0.state.lock();
-        let is_public = state.index.images.iter().any(|(id, record)| {
-            !is_private(id) && record.layers.iter().any(|(layer, _)| layer == diff_id)
-        });
-        state.private_layers.contains(diff_id) && !is_public
-    }
-
-    /// Marks a layer as private. Hold the returned slot until the layer is added, or the mark may be removed.
-    fn mark_private(&self, diff_id: &Digest) -> LayerSlot {
-        let mut state = self.0.state.lock();
-        state.private_layers.insert(diff_id.clone());
-        Arc::clone(state.layers.entry(diff_id.clone()).or_default())
     }
 }
 
 /// The id that the image of a space has in the store.
 pub fn private_id(space: &str, digest: &str) -> String {
     format!("{space}/{digest}")
-}
-
-pub(super) fn is_private(id: &str) -> bool {
-    id.contains('/')
-}
-
-/// Checks that a layer has its diff id, without unpacking it.
-pub(super) async fn verify(layer: File, diff_id: Digest, budget: Budget) -> Result<(), Error> {
-    blocking(move || {
-        let mut content = HashingReader::new(blob::decompress(layer)?);
-        let verified = blob::copy(&mut content, io::sink(), &budget)
-            .and_then(|_| diff_id.verify("the layer content", &content.finish()));
-        verified.map_err(|error| error.in_layer(&diff_id))
-    })
-    .await
 }

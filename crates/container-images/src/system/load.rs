@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use serde_json::json;
 
-use super::registry::{connect, push_image, start};
+use super::registry::{connect, password, push_image, start};
 use super::support::*;
 use crate::{Credentials, private_id};
 
@@ -41,6 +41,32 @@ fn digests_do_not_lead_to_the_image_of_a_space() {
         check_error(store.pull(&claimed.unwrap()).await, "is broken");
         let real = connect(dir, "real", Credentials::Anonymous).await;
         store.pull(&real.unwrap()).await.unwrap();
+    });
+}
+
+#[test]
+fn imported_layers_and_layers_that_needed_a_login_must_be_served_again() {
+    isolated(async |dir| {
+        let _registry = start(dir, json!({})).await;
+        let pull = async |tag: &str, credentials| {
+            let registry = connect(dir, tag, credentials).await?;
+            open(dir).pull(&registry).await
+        };
+        let [imported, pulled] = ["a", "b"].map(|name| Tar::new().file(name, name).bytes());
+        for (tag, layer) in [("imported", &imported), ("pulled", &pulled)] {
+            push_image(tag, &config(&architecture(), &[layer]), &[b"not the layer"]).await;
+        }
+        push_image("private", &config(&architecture(), &[&pulled]), &[&pulled]).await;
+        import_layers(&open(dir), &[&imported], &["app:1"])
+            .await
+            .unwrap();
+        pull("private", password("secret")).await.unwrap();
+
+        for tag in ["imported", "pulled"] {
+            check_error(pull(tag, Credentials::Anonymous).await, "is broken");
+        }
+        // The same login to the same repository reuses the layer.
+        pull("pulled", password("secret")).await.unwrap();
     });
 }
 

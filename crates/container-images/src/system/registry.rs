@@ -97,13 +97,15 @@ pub(super) async fn connect(
 ) -> Result<Registry, Error> {
     let options = RegistryOptions {
         insecure: Vec::new(),
+        with_credentials: Vec::new(),
+        policy: None,
         certificates_dir: dir.join("certs.d"),
         timeout: Duration::from_secs(30),
     };
     Registry::connect(&format!("{HOST}/app:{tag}"), None, credentials, &options).await
 }
 
-fn password(text: &str) -> Credentials {
+pub(super) fn password(text: &str) -> Credentials {
     Credentials::Password("ada".into(), text.into())
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use config::settings::{ContainersSettings, DockerSettings};
+use config::settings::DockerSettings;
 use futures_util::{StreamExt, TryStreamExt};
 use images::{Credentials, Registry, RegistryOptions, RemoteImage};
 use protocol::Failure;
@@ -21,15 +21,28 @@ use crate::Error;
 const CERTIFICATES_DIR: &str = "/etc/docker/certs.d";
 
 /// How the node's own client reaches registries.
-pub(crate) fn registry_options(
-    docker: &DockerSettings,
-    containers: &ContainersSettings,
-) -> RegistryOptions {
+pub(crate) fn registry_options(setup: &Setup) -> RegistryOptions {
     RegistryOptions {
-        insecure: containers.insecure_registries.clone(),
+        insecure: setup.containers.insecure_registries.clone(),
+        with_credentials: setup.settings.registries.keys().cloned().collect(),
+        policy: setup.outbound.clone(),
         certificates_dir: CERTIFICATES_DIR.into(),
-        timeout: docker.resolve_timeout,
+        timeout: setup.settings.resolve_timeout,
     }
+}
+
+/// See [`crate::Launch::check_registry`].
+pub(crate) async fn check_address(setup: &Setup, image: &str) -> Result<(), Error> {
+    let Err(error) = Registry::check_address(image, &registry_options(setup)).await else {
+        return Ok(());
+    };
+    // The operator can also configure a registry in `docker.credentials_file`.
+    if matches!(error, images::Error::Forbidden(_))
+        && !matches!(login(&setup.settings, image).await?, Credentials::Anonymous)
+    {
+        return Ok(());
+    }
+    Err(lookup_error(image, &error))
 }
 
 /// Resolves a reference without credentials. If its registry cannot be reached, `fallback` gets half of the time.
@@ -89,7 +102,7 @@ async fn open(setup: &Setup, pull: ImagePull<'_>) -> Result<RemoteImage, Error> 
     } else {
         Credentials::Anonymous
     };
-    let options = registry_options(&setup.settings, &setup.containers);
+    let options = registry_options(setup);
     let failed = |error: images::Error| lookup_error(pull.image, &error);
     let registry = Registry::connect(pull.image, Some(pull.digest), credentials, &options);
     registry.await.map_err(failed)?.open().await.map_err(failed)
@@ -171,7 +184,13 @@ mod tests {
         support::tls::install_provider();
         let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let image = format!("{}/app:1", silent.local_addr().unwrap());
-        let options = registry_options(&DockerSettings::default(), &ContainersSettings::default());
+        let options = RegistryOptions {
+            insecure: Vec::new(),
+            with_credentials: Vec::new(),
+            policy: None,
+            certificates_dir: CERTIFICATES_DIR.into(),
+            timeout: DockerSettings::default().resolve_timeout,
+        };
         let began = Instant::now();
         let resolved = Box::pin(resolve_public(&options, &image, None::<Ready<_>>)).await;
         assert_matches!(resolved, Err(Error::ImageUnavailable { .. }));

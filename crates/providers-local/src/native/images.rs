@@ -91,7 +91,7 @@ impl Images {
             engine: LocalEngine::new(docker),
             packages: setup.packages.clone(),
             settings: docker.clone(),
-            registries: registry_options(docker, containers),
+            registries: registry_options(setup),
             fetches: Mutex::default(),
             prefetches: Mutex::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),
@@ -213,6 +213,7 @@ impl Images {
             Err(_) => no_answer(limit),
         };
         if has_engine
+            && !matches!(error, images::Error::Forbidden(_))
             && let Ok(Ok(digest)) = timeout(limit, engine.resolve_remote(settings, image)).await
         {
             return Ok(digest);

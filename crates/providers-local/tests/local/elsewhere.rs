@@ -52,6 +52,7 @@ fn node(engine: &MockEngine, settings: DockerSettings) -> Node {
         },
         packages: None,
         blocked: providers_local::BlockedDestinations::default(),
+        outbound: None,
         firewall_failures: tokio::sync::watch::Sender::default(),
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits::new(&LimitsSettings::default()),

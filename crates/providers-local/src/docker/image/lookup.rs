@@ -6,7 +6,7 @@ use bollard::auth::DockerCredentials;
 use bollard::models::{ImageInspect, ImageSummary};
 use bollard::query_parameters::{InspectImageOptions, ListImagesOptionsBuilder};
 use config::settings::DockerSettings;
-use protocol::image::ImagePull;
+use protocol::image::{ImagePull, is_build_name};
 
 use super::private;
 use super::pull::is_permanent;
@@ -14,6 +14,9 @@ use crate::Error;
 use crate::containers::credentials::{Login, credentials};
 use crate::containers::reference::Reference;
 use crate::docker::engine::{CallError, Engine};
+
+/// The digits of an image ID that engines show.
+const SHORT_ID_LEN: usize = 12;
 
 impl From<Login> for DockerCredentials {
     fn from(login: Login) -> Self {
@@ -73,13 +76,33 @@ pub(crate) async fn volumes(
     }))
 }
 
-/// Inspects an image, ignoring images that have only [`private`] names.
+/// Inspects an image, ignoring images that have only [`private`] names, and matches that are only [guesses](is_guess).
 pub(crate) async fn inspect(engine: &Engine, name: &str) -> Result<Option<ImageInspect>, Error> {
     let inspected = inspect_any(engine, name).await?;
     Ok(inspected.filter(|image| {
         let tags = image.repo_tags.as_deref().unwrap_or_default();
         !private::is_hidden(tags, image.repo_digests.as_deref().unwrap_or_default())
+            && !is_guess(name, image)
     }))
+}
+
+/// Whether an engine has found an image by a guess that would evade the access rules for builds. Engines accept any
+/// prefix of an ID, and Podman also the last part of a name.
+fn is_guess(name: &str, image: &ImageInspect) -> bool {
+    let tags = image.repo_tags.as_deref().unwrap_or_default();
+    let id = image.id.as_deref().unwrap_or_default();
+    let digits = name.trim_start_matches("sha256:");
+    if id.trim_start_matches("sha256:").starts_with(digits) {
+        let is_tag = tags.contains(&format!("{name}:latest"));
+        return digits.len() < SHORT_ID_LEN && !is_tag;
+    }
+    let digests = image.repo_digests.as_deref().unwrap_or_default();
+    let digest = Reference::parse(name).digest.unwrap_or(name);
+    let has_digest = digests
+        .iter()
+        .any(|known| Reference::parse(known).digest == Some(digest));
+    let is_build = !tags.is_empty() && tags.iter().all(|tag| is_build_name(tag));
+    is_build && !is_build_name(name) && !has_digest
 }
 
 pub(crate) async fn inspect_any(
@@ -189,6 +212,27 @@ fn parse_time(text: &str) -> Option<SystemTime> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn build_is_found_only_by_its_name_or_a_long_id() {
+        for (name, tags, is_ignored) in [
+            ("hearth/web", &["localhost/hearth/web:latest"][..], false),
+            ("0123456789ab", &["hearth/web:latest"], false),
+            ("sha256:0123456789abcdef", &[], false),
+            ("own:1", &["hearth/web:latest", "own:1"], false),
+            ("01", &["01:latest"], false),
+            ("web", &["localhost/hearth/web:latest"], true),
+            ("01", &["hearth/web:latest"], true),
+            ("sha256:01", &[], true),
+        ] {
+            let image = ImageInspect {
+                id: Some("sha256:0123456789abcdef".into()),
+                repo_tags: Some(tags.iter().map(|&tag| tag.to_owned()).collect()),
+                ..ImageInspect::default()
+            };
+            assert_eq!(is_guess(name, &image), is_ignored, "{name} {tags:?}");
+        }
+    }
 
     #[test]
     fn engine_times_are_read_in_any_zone() {

@@ -171,16 +171,21 @@ impl Images {
     }
 }
 
-/// Whether another source would fail in the same way.
+/// Whether another source would fail in the same way, or must not be tried.
 fn is_final(error: &images::Error) -> bool {
-    use images::Error::{Disk, Platform, TooLarge};
-    matches!(error, Disk(_) | Platform { .. } | TooLarge { .. })
+    use images::Error::{Disk, Forbidden, Platform, TooLarge};
+    matches!(
+        error,
+        Disk(_) | Forbidden(_) | Platform { .. } | TooLarge { .. }
+    )
 }
 
 fn classify(image: &str, error: &images::Error) -> Error {
-    use images::Error::{BrokenLayer, Disk, Invalid, NotFound, Platform, TooLarge, Unavailable};
+    use images::Error::{
+        BrokenLayer, Disk, Forbidden, Invalid, NotFound, Platform, TooLarge, Unavailable,
+    };
     match error {
-        NotFound(_) | Platform { .. } => Error::ImageNotFound {
+        NotFound(_) | Forbidden(_) | Platform { .. } => Error::ImageNotFound {
             image: image.to_owned(),
             why: error.to_string(),
         },

@@ -151,6 +151,7 @@ pub(crate) fn setup(
             ..ContainersSettings::default()
         },
         blocked: providers_local::BlockedDestinations::default(),
+        outbound: None,
         firewall_failures: tokio::sync::watch::Sender::default(),
         stop_grace: Duration::from_secs(1),
         answer_limits: AnswerLimits {

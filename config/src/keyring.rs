@@ -36,7 +36,7 @@ impl Keyring {
         if settings.secret_file.is_some() {
             let secrets = settings.read_secrets()?;
             let has_mark =
-                |secret: &Secret| secret.expose().starts_with(support::input::BYTE_ORDER_MARK);
+                |secret: &Secret| secret.expose().starts_with(protocol::text::BYTE_ORDER_MARK);
             if secrets.iter().any(has_mark) {
                 tracing::warn!(
                     "cluster.secret_file has a byte order mark, which is part of the secret: give all nodes the same file"

@@ -1,35 +1,56 @@
-//! Decodes text as editors and shells write it: UTF-8, or UTF-16 that begins with a byte order mark or an ASCII character.
-//! Also shortens error messages.
+//! Decodes text files, and shortens error messages.
 
 use std::borrow::Cow;
 
-/// Why bytes cannot be decoded.
+/// The character that Windows puts at the start of a text file.
+pub const BYTE_ORDER_MARK: &str = "\u{feff}";
+
+/// Why bytes are not text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidText {
-    /// The text is UTF-32, which no program writes by default.
-    #[error("it is UTF-32, expected UTF-8")]
-    Utf32,
-    /// The text is UTF-16 with a truncated character or an unpaired surrogate at this byte offset.
-    #[error("it is UTF-16 that is broken at byte {0}, expected UTF-8")]
-    Utf16(usize),
+    /// This line has bytes that are not UTF-8.
+    #[error("it is not UTF-8 in line {0}; save it as UTF-8 text")]
+    Utf8(usize),
+    /// The text has the byte order mark of UTF-16, but a truncated character or an unpaired surrogate.
+    #[error(
+        "it is not valid UTF-16, although it begins with its byte order mark; save it as UTF-8 text"
+    )]
+    Utf16,
+    /// This line has a NUL character, as UTF-32, UTF-16 without a byte order mark and most binary files do.
+    #[error("it has a NUL byte in line {0}, expected UTF-8 text, or UTF-16 with a byte order mark")]
+    Nul(usize),
 }
 
-/// Returns text as UTF-8 without a byte order mark. Bytes that have no mark and do not begin with an ASCII character in UTF-16
-/// are returned unchanged, UTF-8 or not.
+/// Decodes UTF-8, or UTF-16 with a byte order mark. The result has no mark, and is borrowed exactly if the bytes are UTF-8.
 ///
 /// # Errors
-/// When it is UTF-32, or broken UTF-16.
-pub fn decode(bytes: &[u8]) -> Result<Cow<'_, [u8]>, InvalidText> {
-    match bytes {
-        [0xEF, 0xBB, 0xBF, text @ ..] => Ok(Cow::Borrowed(text)),
-        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => Err(InvalidText::Utf32),
-        [0xFF, 0xFE, text @ ..] => utf16(text, 2, u16::from_le_bytes),
-        [0xFE, 0xFF, text @ ..] => utf16(text, 2, u16::from_be_bytes),
-        [1..=0x7F, 0, 0, 0, ..] | [0, 0, 0, 1..=0x7F, ..] => Err(InvalidText::Utf32),
-        [1..=0x7F, 0, ..] => utf16(bytes, 0, u16::from_le_bytes),
-        [0, 1..=0x7F, ..] => utf16(bytes, 0, u16::from_be_bytes),
-        _ => Ok(Cow::Borrowed(bytes)),
+/// When the bytes have another encoding, or contain NUL.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, InvalidText> {
+    let line_after = |start: &[u8]| start.split(|byte| *byte == b'\n').count();
+    let text: Cow<'_, str> = match bytes {
+        [0xFF, 0xFE, units @ ..] => String::from_utf16le(units)
+            .or(Err(InvalidText::Utf16))?
+            .into(),
+        [0xFE, 0xFF, units @ ..] => String::from_utf16be(units)
+            .or(Err(InvalidText::Utf16))?
+            .into(),
+        _ => str::from_utf8(bytes)
+            .map_err(|error| InvalidText::Utf8(line_after(&bytes[..error.valid_up_to()])))?
+            .trim_prefix(BYTE_ORDER_MARK)
+            .into(),
+    };
+    if let Some((start, _)) = text.split_once('\0') {
+        return Err(InvalidText::Nul(line_after(start.as_bytes())));
     }
+    Ok(text)
+}
+
+/// Whether bytes begin with a mark that [`decode`] would remove. This matters where they are passed on unchanged.
+pub fn has_byte_order_mark(bytes: &[u8]) -> bool {
+    matches!(
+        bytes,
+        [0xEF, 0xBB, 0xBF, ..] | [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..]
+    )
 }
 
 /// Shortens text to `chars_max` characters by replacing its middle with `…`. Both ends matter in a traceback: JavaScript names
@@ -45,26 +66,6 @@ pub fn truncate_middle(text: &str, chars_max: usize) -> String {
     let tail = text.chars().rev().take(kept.div_ceil(2));
     let tail_bytes: usize = tail.map(char::len_utf8).sum();
     format!("{head}…{}", &text[text.len() - tail_bytes..])
-}
-
-/// Decodes UTF-16 that begins at byte `start` of the input.
-fn utf16(
-    text: &[u8],
-    start: usize,
-    unit: fn([u8; 2]) -> u16,
-) -> Result<Cow<'_, [u8]>, InvalidText> {
-    let (pairs, rest) = text.as_chunks::<2>();
-    let mut position = start;
-    let mut decoded = String::with_capacity(pairs.len());
-    for character in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        let character = character.map_err(|_| InvalidText::Utf16(position))?;
-        position += character.len_utf16() * 2;
-        decoded.push(character);
-    }
-    match rest {
-        [] => Ok(Cow::Owned(decoded.into_bytes())),
-        _ => Err(InvalidText::Utf16(position)),
-    }
 }
 
 #[cfg(test)]
@@ -91,36 +92,29 @@ mod tests {
 
     #[test]
     fn text_of_windows_editors_is_read() {
-        let little = units(u16::to_le_bytes);
-        let big = units(u16::to_be_bytes);
+        assert_eq!(decode(TEXT.as_bytes()).unwrap(), TEXT);
+        assert!(!has_byte_order_mark(TEXT.as_bytes()));
         for bytes in [
-            TEXT.as_bytes().to_vec(),
             [&[0xEF, 0xBB, 0xBF], TEXT.as_bytes()].concat(),
-            [&[0xFF, 0xFE], &little[..]].concat(),
-            [&[0xFE, 0xFF], &big[..]].concat(),
-            little,
-            big,
+            [vec![0xFF, 0xFE], units(u16::to_le_bytes)].concat(),
+            [vec![0xFE, 0xFF], units(u16::to_be_bytes)].concat(),
         ] {
-            assert_eq!(decode(&bytes).unwrap(), TEXT.as_bytes(), "{bytes:?}");
+            assert_eq!(decode(&bytes).unwrap(), TEXT, "{bytes:?}");
+            assert!(has_byte_order_mark(&bytes), "{bytes:?}");
         }
     }
 
     #[test]
-    fn other_encodings_are_named() {
+    fn other_encodings_are_rejected() {
         for (bytes, expected) in [
-            (&b"\xFF\xFE\0\0{\0\0\0"[..], InvalidText::Utf32),
-            (b"\0\0\0{", InvalidText::Utf32),
-            (b"\xFF\xFE{\0}", InvalidText::Utf16(4)),
-            (b"\xFF\xFE{\0\0\xD8}\0", InvalidText::Utf16(4)),
+            (&b"a\r\nM\xE4rz"[..], InvalidText::Utf8(2)),
+            (b"{\0}\0", InvalidText::Nul(1)),
+            (b"a\nb\0", InvalidText::Nul(2)),
+            (b"\xFF\xFE\0\0{\0\0\0", InvalidText::Nul(1)),
+            (b"\xFF\xFE{\0}", InvalidText::Utf16),
+            (b"\xFF\xFE{\0\0\xD8}\0", InvalidText::Utf16),
         ] {
             assert_eq!(decode(bytes), Err(expected), "{bytes:?}");
-        }
-    }
-
-    #[test]
-    fn other_text_stays_unchanged() {
-        for bytes in [&b""[..], b"{", b"\0", b"\x80\x81", b"\0\0", b"a"] {
-            assert_eq!(decode(bytes).unwrap(), bytes);
         }
     }
 }

@@ -61,9 +61,9 @@ fn certificates(settings: &Settings) -> Vec<Certificate> {
 
 /// The start and the end of the first certificate in a file, in milliseconds since 1970.
 fn validity(path: &Path) -> Result<(u64, u64), String> {
-    let pem = support::input::read_decoded(path).map_err(|error| error.to_string())?;
+    let pem = support::input::read_text(path).map_err(|error| error.to_string())?;
     // The parser's error is left out, because it could repeat a line of a key in the same file.
-    let der = CertificateDer::from_pem_slice(&pem)
+    let der = CertificateDer::from_pem_slice(pem.as_bytes())
         .map_err(|_| "it has no certificate in PEM format".to_owned())?;
     let (_, parsed) =
         x509_parser::parse_x509_certificate(&der).map_err(|error| error.to_string())?;

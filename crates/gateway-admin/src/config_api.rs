@@ -259,7 +259,7 @@ struct RecordRequest;
 /// Converts a record to UTF-8, because some editors save other encodings.
 fn decode(body: Bytes) -> Result<Bytes, Error> {
     match protocol::text::decode(&body) {
-        Ok(Cow::Borrowed(text)) => Ok(body.slice_ref(text)),
+        Ok(Cow::Borrowed(text)) => Ok(body.slice_ref(text.as_bytes())),
         Ok(Cow::Owned(text)) => Ok(text.into()),
         Err(why) => Err(Error::invalid(format!("the body cannot be read: {why}")).undecodable()),
     }

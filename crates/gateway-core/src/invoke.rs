@@ -1,6 +1,5 @@
 //! `POST /invoke`, the warm path: no router, no layer, no spawned task, and bodies that are not copied.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use accounts::{Caller, Scope};
@@ -15,7 +14,6 @@ use protocol::api::{InvokeBody, InvokeRequest};
 use protocol::event::is_json;
 use protocol::invocation::{Chain, TraceContext};
 use protocol::json::{UnknownField, reject_mistakes};
-use protocol::text::InvalidText;
 use protocol::{Component, Effect, ErrorCode, Failure, InvocationId, Qualifier, Space};
 use serde_json::error::Category;
 use serde_json::value::RawValue;
@@ -288,20 +286,14 @@ fn build_request(
     Ok(ParsedInvokeRequest { request, qualifier })
 }
 
-/// Rejects a body that is not plain UTF-8, naming its encoding. Payloads are forwarded byte for byte, so it is not
-/// converted.
+/// Rejects a body with a byte order mark. Payloads are forwarded byte for byte, so it is not converted.
 fn check_encoding(body: &[u8]) -> Result<(), Error> {
-    // The first four bytes determine the encoding.
-    let start = body.get(..4).unwrap_or(body);
-    let found = match protocol::text::decode(start) {
-        Ok(Cow::Borrowed(text)) if text.len() == start.len() => return Ok(()),
-        Ok(Cow::Borrowed(_)) => "UTF-8 with a byte order mark",
-        Ok(Cow::Owned(_)) | Err(InvalidText::Utf16(_)) => "UTF-16",
-        Err(InvalidText::Utf32) => "UTF-32",
-    };
-    Err(Error::invalid(format!(
-        "the body is not valid JSON: it is {found}, expected UTF-8 without a byte order mark"
-    )))
+    if protocol::text::has_byte_order_mark(body) {
+        return Err(Error::invalid(
+            "the body is not valid JSON: it has a byte order mark, expected UTF-8 without one",
+        ));
+    }
+    Ok(())
 }
 
 /// Parses a rejected body again, more slowly, to report which field is wrong and what was expected.
@@ -441,7 +433,7 @@ mod tests {
     fn refusal_names_field_value_and_expectation() {
         refuses("", "not valid JSON: EOF");
         refuses("{", "not valid JSON: EOF");
-        refuses("{\0}\0", "it is UTF-16, expected UTF-8");
+        refuses("\u{feff}{}", "it has a byte order mark, expected UTF-8");
         refuses(r#"{"function_name":"\ud800"}"#, "not valid JSON: ");
         refuses("{}x", "not valid JSON: trailing characters");
         refuses("{}", "missing field `function_name`");

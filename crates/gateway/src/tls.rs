@@ -282,7 +282,7 @@ impl ResolvesServerCert for Resolver {
 
 impl NamedFile {
     fn read(&self) -> Result<Vec<u8>, CertificateError> {
-        let read = support::input::read_decoded(&self.file);
+        let read = support::input::read_text(&self.file).map(String::into_bytes);
         read.map_err(|error| self.invalid(format!("a file that can be read, but {error}")))
     }
 

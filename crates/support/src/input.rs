@@ -2,40 +2,44 @@
 //!
 //! Errors name the cause. They never show content, and leave the file's name to the caller.
 
-use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
+use protocol::text::{self, BYTE_ORDER_MARK};
+
 /// The limit for settings, manifests, records, certificates and credentials.
 pub const TEXT_BYTES_MAX: u64 = 4 << 20;
 
-/// The character that Windows puts at the start of a text file.
-pub const BYTE_ORDER_MARK: &str = "\u{feff}";
-
 /// Reads a text file of at most [`TEXT_BYTES_MAX`].
 pub fn read_text(path: &Path) -> io::Result<String> {
-    require_utf8(read_decoded(path)?)
+    decode(&read_bytes(path, TEXT_BYTES_MAX)?)
 }
 
-/// Like [`read_text`], but accepts bytes that are not UTF-8, as the comments in a PEM file may be.
-pub fn read_decoded(path: &Path) -> io::Result<Vec<u8>> {
-    decode(read_bytes(path, TEXT_BYTES_MAX)?)
-}
-
-/// Like [`read_decoded`], without blocking the runtime.
-pub async fn read_decoded_async(path: &Path) -> io::Result<Vec<u8>> {
+/// Like [`read_text`], without blocking the runtime.
+pub async fn read_text_async(path: &Path) -> io::Result<String> {
     let path = path.to_owned();
-    tokio::task::spawn_blocking(move || read_decoded(&path)).await?
+    tokio::task::spawn_blocking(move || read_text(&path)).await?
 }
 
 /// Like [`read_text`], but keeps the byte order mark of UTF-8. The keys of existing clusters are derived from secrets that include it.
 pub fn read_cluster_secrets(path: &Path) -> io::Result<String> {
     let bytes = read_bytes(path, TEXT_BYTES_MAX)?;
+    let mut secrets = decode(&bytes)?;
     if bytes.starts_with(BYTE_ORDER_MARK.as_bytes()) {
-        return require_utf8(bytes);
+        secrets.insert_str(0, BYTE_ORDER_MARK);
     }
-    require_utf8(decode(bytes)?)
+    Ok(secrets)
+}
+
+/// Checks that a file is UTF-8 without a byte order mark, for programs and libraries that read it without decoding.
+pub fn require_plain_utf8(path: &Path) -> io::Result<()> {
+    let bytes = read_bytes(path, TEXT_BYTES_MAX)?;
+    if decode(&bytes)?.as_bytes() != bytes {
+        let why = "it is UTF-16 or has a byte order mark; save it as UTF-8 without one";
+        return Err(io::Error::new(ErrorKind::InvalidData, why));
+    }
+    Ok(())
 }
 
 /// Reads a file without conversion. The limit also holds for devices and pipes.
@@ -58,23 +62,11 @@ pub fn read_stream(stream: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Converts UTF-16 to UTF-8, and removes a byte order mark.
-pub fn decode(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
-    match protocol::text::decode(&bytes) {
-        Ok(Cow::Borrowed(text)) if text.len() == bytes.len() => Ok(bytes),
-        Ok(text) => Ok(text.into_owned()),
-        Err(error) => Err(io::Error::new(ErrorKind::InvalidData, error)),
-    }
-}
-
-/// Converts bytes to a string, or names the first line that is not UTF-8.
-pub fn require_utf8(bytes: Vec<u8>) -> io::Result<String> {
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.split(|byte| *byte == b'\n').count();
-        let why = format!("it is not UTF-8 in line {line}; save it as UTF-8 text");
-        io::Error::new(ErrorKind::InvalidData, why)
-    })
+/// Calls [`text::decode`], for code that reports I/O errors.
+pub fn decode(bytes: &[u8]) -> io::Result<String> {
+    text::decode(bytes)
+        .map(String::from)
+        .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
 fn require_within(len: u64, bytes_max: u64) -> io::Result<()> {
@@ -103,12 +95,15 @@ mod tests {
         for (bytes, expected) in [
             (&b"\xEF\xBB\xBFok"[..], "ok"),
             (b"\xFF\xFEo\0k\0", "ok"),
-            (b"\xFF\xFE\0\0o\0\0\0", "it is UTF-32"),
+            (b"\xFF\xFE\0\0o\0\0\0", "it has a NUL byte in line 1"),
             (b"a\r\nM\xE4rz", "it is not UTF-8 in line 2"),
         ] {
             std::fs::write(&file, bytes).unwrap();
             let text = read_text(file.path()).unwrap_or_else(|error| error.to_string());
             assert!(text.starts_with(expected), "{text:?}");
+            assert!(require_plain_utf8(file.path()).is_err(), "{bytes:?}");
         }
+        std::fs::write(&file, "ä").unwrap();
+        require_plain_utf8(file.path()).unwrap();
     }
 }

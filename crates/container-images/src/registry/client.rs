@@ -104,7 +104,7 @@ fn read_authorities(dir: &Path) -> io::Result<Vec<Vec<u8>>> {
         for entry in fs::read_dir(dir)? {
             let path = entry?.path();
             if path.extension().is_some_and(|extension| extension == "crt") {
-                authorities.push(support::input::read_decoded(&path)?);
+                authorities.push(support::input::read_text(&path)?.into_bytes());
             }
         }
     }

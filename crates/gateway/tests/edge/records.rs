@@ -62,7 +62,7 @@ async fn unsupported_text_encoding_is_named() {
     let answer = sandbox.admin(Call::post(FUNCTIONS, body)).await;
     assert_eq!(answer.status, 400, "{answer:?}");
     assert!(
-        answer.text().contains("it is UTF-32, expected UTF-8"),
+        answer.text().contains("NUL byte in line 1, expected UTF-8"),
         "{answer:?}"
     );
 }

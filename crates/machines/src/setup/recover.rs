@@ -304,11 +304,11 @@ impl Recovery {
     /// The state at the time of a snapshot, if it was saved.
     fn read_saved(&self, restored: &RestoreSource) -> Result<Option<State>, Error> {
         let beside = layout::state_of_snapshot(&restored.snapshot);
-        let Some(bytes) = restored
-            .state
-            .clone()
-            .or_else(|| support::input::read_decoded(&beside).ok())
-        else {
+        let Some(bytes) = restored.state.clone().or_else(|| {
+            support::input::read_text(&beside)
+                .ok()
+                .map(String::into_bytes)
+        }) else {
             return Ok(None);
         };
         let saved: State = serde_json::from_slice(&bytes).map_err(|error| {

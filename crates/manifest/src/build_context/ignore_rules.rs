@@ -1,10 +1,11 @@
 //! The patterns of a `.dockerignore` file.
 
+use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use support::input::{self, BYTE_ORDER_MARK, TEXT_BYTES_MAX};
+use support::input::{self, TEXT_BYTES_MAX};
 
 /// The rules of an ignore file. Unlike git, engines anchor each pattern at the root, and an exception can bring back a
 /// file in an excluded directory.
@@ -28,18 +29,18 @@ impl IgnoreRules {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        if bytes.contains(&0) {
-            return Err(io::Error::other(
+        match protocol::text::decode(&bytes).map_err(io::Error::other)? {
+            Cow::Borrowed(text) => Self::parse(text).map_err(io::Error::other),
+            Cow::Owned(_) => Err(io::Error::other(
                 "it is UTF-16, which container engines cannot read; save it as UTF-8",
-            ));
+            )),
         }
-        Self::parse(&String::from_utf8_lossy(&bytes)).map_err(io::Error::other)
     }
 
     fn parse(text: &str) -> Result<Self, String> {
         let mut rules = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
-            let line = line.trim_start_matches(BYTE_ORDER_MARK).trim();
+            let line = line.trim();
             if line.contains('\r') {
                 return Err(format!(
                     "line {number} ends in CR alone, expected LF or CRLF"
@@ -47,9 +48,6 @@ impl IgnoreRules {
             }
             if line.starts_with('#') {
                 continue;
-            }
-            if line.contains(char::REPLACEMENT_CHARACTER) {
-                return Err(format!("line {number} is not UTF-8; save it as UTF-8"));
             }
             let invalid = |_| format!("line {number} is {line:?}, expected a valid pattern");
             rules.extend(Rule::parse(line).map_err(invalid)?);
@@ -144,7 +142,7 @@ mod tests {
             ("**.pem", "keys/a.pem", true),
             ("{a,b}", "a", false),
             ("{{name}}", "{{name}}", true),
-            ("\u{feff} a \r\n", "a", true),
+            (" a \r\n", "a", true),
             ("#a\n\n  \n.\n/\n!", "#a", false),
             ("*\n! src/main.py", "src/main.py", false),
             ("!a\n*", "a", true),
@@ -170,7 +168,7 @@ mod tests {
 
     #[test]
     fn unreadable_rule_is_rejected_with_its_line() {
-        for text in ["a\n[b", "a\nb\rc", "a\nschl\u{fffd}ssel"] {
+        for text in ["a\n[b", "a\nb\rc"] {
             let error = IgnoreRules::parse(text).unwrap_err();
             assert!(error.starts_with("line 2 "), "{error}");
         }

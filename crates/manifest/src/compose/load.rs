@@ -93,13 +93,10 @@ impl<'a> Loader<'a> {
     ) -> Result<BTreeMap<String, Variable>, Error> {
         let (source, text) = self.read(path, self.dir, at)?;
         self.env_files.push(path.to_owned());
-        let is_plain_utf8 = path
-            .metadata()
-            .is_ok_and(|file| file.len() == text.len() as u64);
         self.variables.parse_env_file(&EnvFile {
             source,
             text,
-            is_plain_utf8,
+            is_plain_utf8: input::require_plain_utf8(path).is_ok(),
             is_raw,
         })
     }
@@ -287,7 +284,7 @@ fn read_text(path: &Path) -> io::Result<String> {
     if !path.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    input::require_utf8(input::decode(input::read_bytes(path, FILE_BYTES_MAX)?)?)
+    input::decode(&input::read_bytes(path, FILE_BYTES_MAX)?)
 }
 
 fn located(at: Option<&Location>, message: String) -> Error {

@@ -398,10 +398,10 @@ impl Storage<'_> {
         };
         let mut left_out = BTreeSet::new();
         for file in files {
-            let content = input::read_bytes(&file, SEARCHED_BYTES_MAX)
-                .and_then(input::decode)
-                .unwrap_or_default();
-            let text = String::from_utf8_lossy(&content);
+            let content = input::read_bytes(&file, SEARCHED_BYTES_MAX).unwrap_or_default();
+            // A file that is not text can contain a password too.
+            let text = protocol::text::decode(&content)
+                .unwrap_or_else(|_| String::from_utf8_lossy(&content));
             let is_config = is_config_file(&file);
             let syntax = if is_config {
                 Syntax::Value

@@ -101,11 +101,11 @@ async fn read_client_config(
     registry: &str,
     timeout: Duration,
 ) -> Result<Option<Login>, String> {
-    let text = support::input::read_decoded_async(file)
+    let text = support::input::read_text_async(file)
         .await
         .map_err(|error| error.to_string())?;
     // The parser's message has the position of the error, never the text there.
-    let config: ClientConfig = serde_json::from_slice(&text)
+    let config: ClientConfig = serde_json::from_str(&text)
         .map_err(|error| format!("the file is not a valid Docker client configuration: {error}"))?;
     let address = address(registry);
     let helpers = &config.cred_helpers;

@@ -111,8 +111,8 @@ struct ClientConfig {
 }
 
 fn current_context(dir: &Path) -> Option<String> {
-    let text = support::input::read_decoded(&dir.join("config.json")).ok()?;
-    let config: ClientConfig = serde_json::from_slice(&text).ok()?;
+    let text = support::input::read_text(&dir.join("config.json")).ok()?;
+    let config: ClientConfig = serde_json::from_str(&text).ok()?;
     Some(config.current_context).filter(|name| !name.is_empty())
 }
 
@@ -138,10 +138,10 @@ struct Endpoint {
 fn context_host(contexts: &Path, name: &str) -> Result<String, String> {
     let id = hex::encode(Sha256::digest(name));
     let path = contexts.join("meta").join(&id).join("meta.json");
-    let text = support::input::read_decoded(&path)
-        .map_err(|error| format!("{}: {error}", path.display()))?;
+    let text =
+        support::input::read_text(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     let context: Context =
-        serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))?;
+        serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
     let host = context.endpoints.docker.host;
     let uses_tls = contexts.join("tls").join(&id).join("docker").is_dir();
     check_url(&host, uses_tls).map_err(|why| format!("{host}: {why}"))

@@ -246,7 +246,8 @@ fn describe_client_error(url: &str, error: &etcd_client::Error) -> String {
 }
 
 async fn read(file: &Path) -> Result<Vec<u8>, String> {
-    support::input::read_decoded_async(file)
+    support::input::read_text_async(file)
         .await
+        .map(String::into_bytes)
         .map_err(|error| format!("file {}: {error}", file.display()))
 }

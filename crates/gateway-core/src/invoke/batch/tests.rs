@@ -31,15 +31,10 @@ fn malformed_batch_is_refused_with_item_and_field() {
 }
 
 #[test]
-fn other_encoding_is_named() {
-    for (body, expected) in [
-        (&b"\xFF\xFE{\0}\0"[..], "it is UTF-16, expected UTF-8"),
-        (b"\0{\0}", "it is UTF-16, expected UTF-8"),
-        (b"{\0\0\0}\0\0\0", "it is UTF-32, expected UTF-8"),
-        (b"\xEF\xBB\xBF{}", "it is UTF-8 with a byte order mark"),
-    ] {
+fn byte_order_mark_is_named() {
+    for body in [&b"\xFF\xFE{\0}\0"[..], b"\xEF\xBB\xBF{}"] {
         let message = parse(body).unwrap_err().item_body().message;
-        assert!(message.contains(expected), "{body:?}: {message}");
+        assert!(message.contains("byte order mark"), "{body:?}: {message}");
     }
 }
 

@@ -16,8 +16,7 @@ pub(super) const ROLE_PROPERTIES: [&str; 2] = ["role_arn", "sso_role_name"];
 /// When the file exists and cannot be read.
 pub(super) async fn read(path: &Path) -> Result<String, String> {
     let expanded = expand_home(path, std::env::home_dir());
-    let bytes = support::input::read_decoded_async(&expanded).await;
-    match bytes.and_then(support::input::require_utf8) {
+    match support::input::read_text_async(&expanded).await {
         Ok(text) => Ok(text.lines().map(str::trim).collect::<Vec<_>>().join("\n")),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
         Err(error) => Err(format!(

@@ -71,9 +71,8 @@ fn configure_credentials(
         options = options.nkey(seed.expose().to_owned());
     }
     if let Some(path) = &settings.creds_file {
-        let text = read("creds_file", path)?;
-        options = options
-            .credentials(&text)
+        options = support::input::read_text(path)
+            .and_then(|text| options.credentials(&text))
             .map_err(|error| setting_error("creds_file", &path.display().to_string(), &error))?;
     }
     Ok(options)
@@ -103,26 +102,10 @@ fn configure_tls(
     }
 }
 
-fn read(key: &'static str, path: &Path) -> Result<String, OpenError> {
-    support::input::read_text(path)
-        .map_err(|error| setting_error(key, &path.display().to_string(), &error))
-}
-
 /// Checks a file's text encoding, because the NATS client reads it as is.
 fn check_pem(key: &'static str, path: &Path) -> Result<(), OpenError> {
-    let text = read(key, path)?;
-    if path
-        .metadata()
-        .is_ok_and(|file| file.len() != text.len() as u64)
-    {
-        let why = "it is UTF-16 or has a byte order mark; save it as UTF-8 without one";
-        return Err(setting_error(
-            key,
-            &path.display().to_string(),
-            &std::io::Error::other(why),
-        ));
-    }
-    Ok(())
+    support::input::require_plain_utf8(path)
+        .map_err(|error| setting_error(key, &path.display().to_string(), &error))
 }
 
 fn setting_error(key: &'static str, value: &str, error: &std::io::Error) -> OpenError {

@@ -96,7 +96,7 @@ pub(crate) async fn import(
     args: &ImportArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let document = console.read_large(&args.file)?;
+    let document = console.read_large(&args.file)?.into_bytes();
     let api = Api::config(options)?;
     let code = CodeFiles::of(&document);
     let UploadCounts { archives, images } = if args.file.as_os_str() == "-" {

@@ -1,6 +1,6 @@
 //! `hearth certificate …`: the certificates of domains, and ACME.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use protocol::certificate::{AcmeReport, AcmeSettings, LETS_ENCRYPT};
@@ -8,7 +8,7 @@ use protocol::event::rfc3339;
 use serde_json::{Value, json};
 
 use crate::api::{Api, Call, paths};
-use crate::console::{Console, shown};
+use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
 use crate::records::{self, List, fetch_or_print, text};
@@ -89,8 +89,8 @@ pub(crate) async fn run(
     match command {
         CertificateCommand::List => list(options, console).await,
         CertificateCommand::Upload(UploadArgs { host, chain, key }) => {
-            let chain = read_pem(chain, console)?;
-            let key = read_pem(key, console)?;
+            let chain = console.read_text(chain)?;
+            let key = console.read_text(key)?;
             let body = json!({"chain": chain, "key": key});
             let call = paths::certificate(space, host).put().json(&body);
             writeln!(
@@ -130,7 +130,7 @@ async fn acme(
         AcmeCommand::Disable => paths::acme().delete(),
         AcmeCommand::Enable(args) => {
             let ca_file = args.directory_ca.as_ref();
-            let mut directory_ca = ca_file.map(|file| read_pem(file, console)).transpose()?;
+            let mut directory_ca = ca_file.map(|file| console.read_text(file)).transpose()?;
             let mut directory = args.directory.clone();
             let current = Api::config(options)?.request(paths::acme().get()).await?;
             if let Some(current) = current.json::<AcmeReport>()?.acme
@@ -210,15 +210,6 @@ fn row(status: &Value) -> [String; 6] {
 
 fn time(ms: &Value) -> String {
     ms.as_u64().map(rfc3339).unwrap_or_default()
-}
-
-fn read_pem(file: &Path, console: &mut Console<'_>) -> Result<String, Failure> {
-    String::from_utf8(console.read_decoded(file, support::input::TEXT_BYTES_MAX)?).map_err(|_| {
-        Failure::usage(format!(
-            "{} is not UTF-8 or UTF-16, expected PEM",
-            shown(file)
-        ))
-    })
 }
 
 #[cfg(test)]

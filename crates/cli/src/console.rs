@@ -59,18 +59,21 @@ impl Console<'_> {
 
     /// Like [`Console::read`], as a string.
     pub(crate) fn read_text(&mut self, path: &Path) -> Result<String, Failure> {
-        let bytes = self.read_decoded(path, TEXT_BYTES_MAX)?;
-        input::require_utf8(bytes).map_err(|error| unreadable(path, &error))
+        self.read_text_within(path, TEXT_BYTES_MAX)
     }
 
-    /// Like [`Console::read_decoded`], for text that may be as large as any payload.
-    pub(crate) fn read_large(&mut self, path: &Path) -> Result<Vec<u8>, Failure> {
-        self.read_decoded(path, PAYLOAD_BYTES_MAX)
+    /// Like [`Console::read_text`], for text that may be as large as any payload.
+    pub(crate) fn read_large(&mut self, path: &Path) -> Result<String, Failure> {
+        self.read_text_within(path, PAYLOAD_BYTES_MAX)
     }
 
-    /// Like [`Console::read_text`], with this limit. The result may have bytes that are not UTF-8.
-    pub(crate) fn read_decoded(&mut self, path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
-        input::decode(self.read_bytes(path, bytes_max)?).map_err(|error| unreadable(path, &error))
+    /// Like [`Console::read_text`], with this limit.
+    pub(crate) fn read_text_within(
+        &mut self,
+        path: &Path,
+        bytes_max: u64,
+    ) -> Result<String, Failure> {
+        input::decode(&self.read_bytes(path, bytes_max)?).map_err(|error| unreadable(path, &error))
     }
 
     /// Reads a whole file, or standard input for `-`, without conversion. It may block, because no request is in flight.

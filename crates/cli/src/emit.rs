@@ -63,9 +63,7 @@ pub(crate) async fn run(
         (Some(text), _) => invoke::json(text, "the data")?,
         (None, Some(path)) => {
             let origin = format!("the data in {}", shown(path));
-            let text = String::from_utf8(console.read_large(path)?)
-                .map_err(|error| Failure::usage(format!("{origin} is not UTF-8: {error}")))?;
-            invoke::json(&text, &origin)?
+            invoke::json(&console.read_large(path)?, &origin)?
         }
         (None, None) => invoke::json("null", "")?,
     };

@@ -222,8 +222,7 @@ fn from_dockerfiles(
         if functions.contains_key(&id) {
             id = format!("{id}-{}", functions.len() + 1);
         }
-        let dockerfile = console.read_decoded(&path, support::input::TEXT_BYTES_MAX)?;
-        let dockerfile = String::from_utf8_lossy(&dockerfile);
+        let dockerfile = console.read_text(&path)?;
         let table = function_table(&id, &subdirectory, &host, &dockerfile);
         functions.insert(id, table);
         contexts.push(dir.join(&subdirectory));

@@ -208,7 +208,8 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     if value.is_empty() {
         return Err(Failure::usage("the value is empty"));
     }
-    let encoding = describe_encoding(&value);
+    // The value is not decoded, because a binary key may start with the same bytes.
+    let has_mark = protocol::text::has_byte_order_mark(&value);
     let ends_in_line_break = value.ends_with(b"\n");
     let body = match String::from_utf8(value) {
         Ok(text) => json!({ "value": text }),
@@ -216,8 +217,8 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     };
     let call = paths::secret(&options.space, name).put().json(&body);
     let response = args.check.send(options, call).await?;
-    if let Some(encoding) = encoding {
-        options.warnings.add(&format!("the value of {name} {encoding}, and functions get it unchanged; if it is text, save it as UTF-8 without a byte order mark"));
+    if has_mark {
+        options.warnings.add(&format!("the value of {name} begins with a byte order mark, and functions get it unchanged; if it is text, save it as UTF-8 without one"));
     }
     if ends_in_line_break {
         options.warnings.add(&format!(
@@ -257,27 +258,13 @@ async fn restore(
     records::confirm(options, &response, &message, console)
 }
 
-/// Detects Windows text encodings. The value is not converted, because a binary key may start with the same bytes.
-fn describe_encoding(value: &[u8]) -> Option<&'static str> {
-    match value {
-        [0xEF, 0xBB, 0xBF, ..] => Some("begins with a byte order mark"),
-        [0xFF, 0xFE, ..]
-        | [0xFE, 0xFF, ..]
-        | [1..=0x7F, 0, 1..=0x7F, 0, ..]
-        | [0, 1..=0x7F, 0, 1..=0x7F, ..] => Some("looks like UTF-16"),
-        _ => None,
-    }
-}
-
 async fn import(
     options: &Options,
     args: &ImportArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let file = shown(&args.file);
-    let bytes = console.read_decoded(&args.file, ENV_FILE_BYTES_MAX)?;
-    let text = String::from_utf8(bytes)
-        .map_err(|_| Failure::usage(format!("{file} is not UTF-8 or UTF-16")))?;
+    let text = console.read_text_within(&args.file, ENV_FILE_BYTES_MAX)?;
     let mut values = env_file::parse(&text)
         .map_err(|(line, why)| Failure::usage(format!("{file}:{line}: {why}")))?;
     let blank = Vec::from_iter(

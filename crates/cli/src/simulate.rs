@@ -54,8 +54,8 @@ pub(crate) fn run(
     args: &SimulateArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let bytes = console.read_large(&args.trace)?;
-    let trace = Trace::parse(&bytes)
+    let text = console.read_large(&args.trace)?;
+    let trace = Trace::parse(text.as_bytes())
         .map_err(|error| Failure::usage(format!("{}: {error}", shown(&args.trace))))?;
     let fixed = args.idle.iter().map(|idle| Policy::Fixed {
         idle: idle.as_secs_f64(),

@@ -39,8 +39,8 @@ impl UserFile {
     /// # Errors
     /// When the file cannot be read, or is not valid.
     pub(crate) fn read<T: Default + DeserializeOwned>(&self) -> Result<T, Failure> {
-        match support::input::read_decoded(&self.path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+        match support::input::read_text(&self.path) {
+            Ok(text) => serde_json::from_str(&text).map_err(|error| {
                 self.failed("read", &self.path, &error.into())
                     .hint(self.repair)
             }),

@@ -41,9 +41,9 @@ impl Certificates {
     /// When the file cannot be read, or has no certificate.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let shown = path.display();
-        let text = support::input::read_decoded(path)
+        let text = support::input::read_text(path)
             .map_err(|error| Failure::usage(format!("cannot read --ca-file {shown}: {error}")))?;
-        Self::parse(&text).ok_or_else(|| {
+        Self::parse(text.as_bytes()).ok_or_else(|| {
             Failure::usage(format!(
                 "--ca-file {shown} has no certificate, expected PEM (-----BEGIN CERTIFICATE-----)"
             ))

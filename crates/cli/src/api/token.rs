@@ -72,7 +72,6 @@ mod tests {
     fn a_token_file_holds_one_token() {
         check("  secret-token\n", Ok("Bearer secret-token"));
         check("\u{feff}token\r\n", Ok("Bearer token"));
-        check("o\0k\0", Ok("Bearer ok"));
         check("\n", Err("is empty"));
         check("two tokens", Err("one token on one line"));
         check("two\ntokens", Err("one token on one line"));

@@ -81,9 +81,9 @@ pub(super) async fn complete(
 ) -> Result<(), Failure> {
     let result = match &args.result_file {
         Some(path) => console.read_large(path)?,
-        None => args.result.clone().unwrap_or_default().into_bytes(),
+        None => args.result.clone().unwrap_or_default(),
     };
-    let body = ("text/plain; charset=utf-8", result);
+    let body = ("text/plain; charset=utf-8", result.into_bytes());
     let path = paths::complete_callback;
     let id = send(api, options, &args.callback, path, Some(body)).await?;
     if args.result.is_none() && args.result_file.is_none() {

@@ -322,9 +322,7 @@ fn payload(args: &InvokeArgs, console: &mut Console<'_>) -> Result<Box<RawValue>
         (Some(text), _) => (text.clone(), "the payload".to_owned()),
         (None, Some(path)) => {
             let origin = format!("the payload in {}", shown(path));
-            let text = String::from_utf8(console.read_large(path)?)
-                .map_err(|error| Failure::usage(format!("{origin} is not UTF-8: {error}")))?;
-            (text, origin)
+            (console.read_large(path)?, origin)
         }
         (None, None) => ("null".to_owned(), String::new()),
     };

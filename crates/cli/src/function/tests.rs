@@ -541,9 +541,7 @@ fn records_in_utf_16_and_with_a_byte_order_mark_are_sent_as_utf_8() {
     let outcome = server.run(&line);
     assert_eq!(outcome.code, 64, "{}", outcome.err);
     assert!(
-        outcome
-            .err
-            .contains("it is UTF-16 that is broken at byte 4"),
+        outcome.err.contains("it is not valid UTF-16"),
         "{}",
         outcome.err
     );

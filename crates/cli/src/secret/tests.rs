@@ -172,10 +172,8 @@ fn a_function_is_registered_with_its_secrets() {
 #[test]
 fn value_in_an_encoding_of_windows_gets_a_warning() {
     let server = Server::new(&[("201 Created", &[], SET)]);
-    for (value, expected) in [("\u{feff}ab", "begins with a byte"), ("a\0b\0", "UTF-16")] {
-        let outcome = run_against(&server.url, "secret set db --file -", value, false);
-        assert!(outcome.err.contains(expected), "{outcome:?}");
-    }
+    let outcome = run_against(&server.url, "secret set db --file -", "\u{feff}ab", false);
+    assert!(outcome.err.contains("byte order mark"), "{outcome:?}");
 }
 
 #[test]

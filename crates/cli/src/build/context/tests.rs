@@ -81,6 +81,9 @@ fn credentials_are_excluded_unless_an_exception_names_them() {
 
 #[test]
 fn ignore_file_in_utf16_is_refused() {
-    let dir = project(&[(".dockerignore", ".\0*\0")]);
-    assert!(protect(dir.path()).unwrap_err().message.contains("UTF-16"));
+    for bytes in [&b"\xFF\xFE.\0*\0"[..], b".\0*\0"] {
+        let dir = project(&[(".dockerignore", "")]);
+        std::fs::write(dir.path().join(".dockerignore"), bytes).unwrap();
+        assert!(protect(dir.path()).unwrap_err().message.contains("UTF-16"));
+    }
 }

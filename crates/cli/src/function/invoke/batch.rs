@@ -74,12 +74,10 @@ pub(super) async fn run(
 }
 
 /// Parses a batch file into line numbers and their items.
-fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failure> {
+fn parse(text: &str, file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failure> {
     let mut lines = Vec::new();
     let mut items = Vec::new();
-    for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-        // Concatenated files can have a byte order mark in the middle.
-        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+    for (number, line) in (1..).zip(text.lines()) {
         let line = line.trim_ascii();
         if line.is_empty() {
             continue;
@@ -103,14 +101,7 @@ fn parse(text: &[u8], file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failur
     Ok((lines, items))
 }
 
-fn parse_line(line: &[u8]) -> Result<BatchItem, String> {
-    if line.contains(&0) {
-        let why = "it has NUL bytes and may be UTF-16; save the whole file as UTF-8";
-        return Err(why.to_owned());
-    }
-    let Ok(line) = std::str::from_utf8(line) else {
-        return Err("it is not UTF-8; save the file as UTF-8 instead of ANSI".to_owned());
-    };
+fn parse_line(line: &str) -> Result<BatchItem, String> {
     if !line.starts_with('{') {
         return Err("it is not a JSON object".to_owned());
     }
@@ -140,7 +131,7 @@ mod tests {
     fn file_from_windows_is_sent_as_one_batch() {
         let response = format!(r#"{{"results":[{{"execution":"{ID}"}},{{"execution":"{ID}"}}]}}"#);
         let server = Server::new(&[("202 Accepted", &[], &response)]);
-        let input = "\u{feff}{\"payload\":1.50}\r\n\r\n\u{feff}{\"group\":\"a\"}\r\n";
+        let input = "\u{feff}{\"payload\":1.50}\r\n\r\n{\"group\":\"a\"}\r\n";
         let outcome = run_against(&server.url, COMMAND, input, false);
         check_ok(&outcome, &format!("{ID}\n{ID}\n"));
         let request = server.request();
@@ -196,15 +187,13 @@ mod tests {
 
     #[test]
     fn invalid_file_is_refused_with_line_and_cause() {
-        let refuses = |text: &[u8], expected: &str| {
+        let refuses = |text: &str, expected: &str| {
             let message = parse(text, "jobs").unwrap_err().message;
             assert!(message.contains(expected), "{message}");
         };
-        refuses(b"\r\n", "jobs is empty");
-        refuses(b"{}\n[1]", "line 2 of jobs: it is not a JSON object");
-        refuses(br#"{"order":7}"#, "line 1 of jobs: unknown field `order`");
-        refuses(b"{\"payload\":\"M\xE4rz\"}", "it is not UTF-8");
-        refuses(b"{}\n{\0}\0", "line 2 of jobs: it has NUL bytes");
-        refuses("{}\n".repeat(1_001).as_bytes(), "more than 1000");
+        refuses("\r\n", "jobs is empty");
+        refuses("{}\n[1]", "line 2 of jobs: it is not a JSON object");
+        refuses(r#"{"order":7}"#, "line 1 of jobs: unknown field `order`");
+        refuses(&"{}\n".repeat(1_001), "more than 1000");
     }
 }

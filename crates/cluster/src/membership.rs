@@ -14,7 +14,7 @@ use chitchat::{
 use config::Keyring;
 use config::settings::ClusterSettings;
 use parking_lot::Mutex;
-use protocol::{Generation, NodeId};
+use protocol::{ClusterVersion, Generation, NodeId};
 use store::Store;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -24,6 +24,7 @@ use tokio_util::task::TaskTracker;
 use crate::hint::CapacityHint;
 use crate::identity::Identity;
 use crate::peer::{Fingerprint, Peer};
+use crate::v0_2::THROTTLE_KEY;
 
 mod discovery;
 mod gossip;
@@ -31,6 +32,7 @@ mod gossip;
 pub mod in_memory;
 mod incarnations;
 mod keys;
+pub mod list;
 mod outbox;
 mod pace;
 #[cfg(any(test, feature = "test-util"))]
@@ -49,7 +51,7 @@ use sealed::SealedTransport;
 #[cfg(feature = "test-util")]
 pub use sealed::test_util;
 use seeds::Seeds;
-use throttle::{THROTTLE_KEY, Throttle, ThrottledTransport};
+use throttle::{Throttle, ThrottledTransport};
 
 #[cfg(test)]
 mod tests;
@@ -91,13 +93,13 @@ pub struct LocalState {
     pub commit: Option<String>,
     /// The peer protocol's version.
     pub protocol_version: u32,
-    /// The names of the [features](protocol::Feature) that it supports.
-    pub features: Vec<String>,
+    /// The latest cluster version that it supports.
+    pub cluster_version: ClusterVersion,
     /// The address of its functions API.
     pub functions_address: SocketAddr,
     /// The address of its config API.
     pub config_address: SocketAddr,
-    /// The URLs of the node's client APIs, or `None` if its version does not report them.
+    /// The URLs of the node's client APIs, or `None` if they are malformed.
     pub urls: Option<Arc<protocol::api::NodeAddresses>>,
     /// Whether the node is draining and accepts no new work.
     pub is_draining: bool,
@@ -117,7 +119,7 @@ pub struct LocalState {
     pub has_engine: bool,
     /// Whether `process` functions may run there.
     pub allows_processes: bool,
-    /// Why the node cannot deliver queued work. `None` if it can, or if its version does not report this.
+    /// Why the node cannot deliver queued work. `None` if it can.
     pub delivery_problem: Option<String>,
     /// IDs of the cluster secrets that the node can decrypt with. The first is used for encryption.
     pub secrets: Vec<String>,
@@ -149,7 +151,7 @@ pub struct Load {
 /// A node's CPU capacity and usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Processors {
-    /// Available CPU in millicores, or 0 for an older node.
+    /// Available CPU in millicores, or 0 until the node has measured it.
     pub total_millis: u32,
     /// The sum of `limits.cpus` of its busy and starting instances, in the same unit.
     pub asked_millis: u32,
@@ -221,6 +223,10 @@ pub enum Error {
 #[derive(Debug)]
 pub struct Membership {
     members: watch::Receiver<Arc<Members>>,
+    /// The members, and the nodes that are shut out because they are older than the cluster version.
+    heard: watch::Receiver<Arc<Members>>,
+    /// The cluster version, which the [`list::MemberList`] sets.
+    version: watch::Sender<Option<ClusterVersion>>,
     local: watch::Sender<LocalState>,
     /// Queues addresses for an immediate gossip exchange.
     contact: mpsc::Sender<SocketAddr>,
@@ -269,7 +275,7 @@ impl Membership {
             advertise,
         };
         if membership.has_seeds {
-            let watch = seeds.watch(membership.members(), membership.contact.clone());
+            let watch = seeds.watch(membership.heard.clone(), membership.contact.clone());
             let stop = membership.stop.clone();
             membership
                 .tasks
@@ -298,10 +304,12 @@ impl Membership {
         let mut initial = Vec::from_iter(entries.clone());
         initial.push((THROTTLE_KEY.to_owned(), String::new()));
         let (members_sender, members) = watch::channel(Arc::default());
+        let (heard_sender, heard) = watch::channel(Arc::default());
+        let version = watch::Sender::new(None);
         let (share_sender, share) = watch::channel(1.0);
         let transport = ThrottledTransport {
             inner: transport,
-            throttle: Throttle::new(share, members.clone()),
+            throttle: Throttle::new(share, heard.clone()),
         };
         let handle = spawn_chitchat(chitchat_config(settings, id), initial, &transport)
             .await
@@ -329,6 +337,8 @@ impl Membership {
             local,
             keyring: gossip_keyring,
             cluster_id: settings.id.clone(),
+            version: version.subscribe(),
+            heard: heard_sender,
             members: members_sender,
             stop: stop.clone(),
             failed: failed.clone(),
@@ -337,6 +347,8 @@ impl Membership {
         tasks.close();
         Ok(Self {
             members,
+            heard,
+            version,
             local: local_sender,
             contact,
             has_seeds: !settings.seeds.is_empty(),
@@ -359,7 +371,7 @@ impl Membership {
             node_id,
             advertise: self.advertise,
             file: data_dir.join(discovery::FILE),
-            members: self.members(),
+            members: self.heard.clone(),
             contact: self.contact.clone(),
             contacts_peers: !self.has_seeds,
             warns_when_alone: !self.has_seeds,
@@ -386,7 +398,7 @@ impl Membership {
         *self.delivery_problem.lock() = problem.map(keys::short_line);
     }
 
-    /// Watches the other nodes.
+    /// Watches the other nodes, except those that are older than the cluster version.
     pub fn members(&self) -> watch::Receiver<Arc<Members>> {
         self.members.clone()
     }

@@ -2,10 +2,10 @@
 //!
 //! A node writes its record before it lists the others, so of two nodes that start together at least one finds the other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ pub(super) struct KnownAddresses {
 impl Discovery {
     /// Runs until dropped. The loops are separate, so that a store that hangs delays no contact.
     pub(super) async fn run(self) {
-        let remembered = self.read_file().await;
+        let remembered = read_remembered(&self.file).await;
         self.known.lock().remembered.clone_from(&remembered);
         tokio::join!(
             self.contact_regularly(),
@@ -204,18 +204,6 @@ impl Discovery {
         }
     }
 
-    async fn read_file(&self) -> BTreeSet<SocketAddr> {
-        let content = tokio::fs::read(&self.file).await;
-        let parsed =
-            content.and_then(|json| serde_json::from_slice(&json).map_err(io::Error::other));
-        parsed.unwrap_or_else(|error| {
-            if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, file = FILE, "the known peers cannot be read; this node needs the config store or a seed to join");
-            }
-            BTreeSet::new()
-        })
-    }
-
     async fn write_file(&self, addresses: &BTreeSet<SocketAddr>) -> io::Result<()> {
         let file = self.file.clone();
         let json = serde_json::to_vec(addresses)?;
@@ -281,6 +269,27 @@ impl Discovery {
     fn members(&self) -> Arc<Members> {
         Arc::clone(&self.members.borrow())
     }
+}
+
+/// Reads the addresses that nodes have announced in the store, by node ID.
+pub(super) async fn list_announced(
+    store: &dyn Store,
+) -> Result<BTreeMap<String, SocketAddr>, store::Error> {
+    let records = records::list(store).await?.into_iter();
+    let readable = records.filter_map(|(id, record)| Some((id, record.address?)));
+    Ok(readable.collect())
+}
+
+/// Reads the addresses of the last known peers from the data directory.
+pub(super) async fn read_remembered(file: &Path) -> BTreeSet<SocketAddr> {
+    let content = tokio::fs::read(file).await;
+    let parsed = content.and_then(|json| serde_json::from_slice(&json).map_err(io::Error::other));
+    parsed.unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(%error, file = FILE, "the known peers cannot be read; this node needs the config store or a seed to join");
+        }
+        BTreeSet::new()
+    })
 }
 
 fn is_alone(members: &Members) -> bool {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use chitchat::ChitchatHandle;
 use config::Keyring;
+use protocol::ClusterVersion;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -32,6 +33,10 @@ pub(super) struct Gossip {
     pub(super) local: watch::Receiver<LocalState>,
     pub(super) keyring: watch::Receiver<Keyring>,
     pub(super) cluster_id: String,
+    pub(super) version: watch::Receiver<Option<ClusterVersion>>,
+    /// Receives all peers.
+    pub(super) heard: watch::Sender<Arc<Members>>,
+    /// Receives the peers that support the cluster version.
     pub(super) members: watch::Sender<Arc<Members>>,
     pub(super) stop: CancellationToken,
     pub(super) failed: CancellationToken,
@@ -62,6 +67,7 @@ impl Gossip {
                     incarnations.tick();
                     self.publish_members(&mut incarnations).await;
                 }
+                Ok(()) = self.version.changed() => self.publish_supported_members(),
                 Ok(()) = self.keyring.changed() => self.publish_local_state().await,
                 () = next_change(&mut self.local, publish_from) => {
                     self.publish_local_state().await;
@@ -111,21 +117,34 @@ impl Gossip {
             return;
         }
         self.pace.nodes = incarnations.live_peers() + 1;
-        let share = if incarnations.allows_throttle() {
+        // A joining node gossips at the full rate until it has caught up.
+        let share = if incarnations.knows_all_live_peers() {
             self.pace.intervals_per_round().recip()
         } else {
             1.0
         };
         self.share.send_replace(share);
-        let members = incarnations.members();
-        self.members.send_if_modified(|published| {
-            let is_changed = !is_same(published, &members);
-            if is_changed {
-                *published = Arc::new(members);
-            }
-            is_changed
-        });
+        publish(&self.heard, incarnations.members());
+        self.publish_supported_members();
     }
+
+    /// Shuts out the nodes that are older than the cluster version.
+    fn publish_supported_members(&self) {
+        let oldest = self.version.borrow().unwrap_or(ClusterVersion::PREVIOUS);
+        let mut members = Members::clone(&self.heard.borrow());
+        members.retain(|_, member| member.state.cluster_version >= oldest);
+        publish(&self.members, members);
+    }
+}
+
+fn publish(sender: &watch::Sender<Arc<Members>>, members: Members) {
+    sender.send_if_modified(|published| {
+        let is_changed = !is_same(published, &members);
+        if is_changed {
+            *published = Arc::new(members);
+        }
+        is_changed
+    });
 }
 
 /// Waits for a changed state, and until `from`. Cancel safe: the change stays marked.

@@ -6,7 +6,6 @@ use chitchat::{Chitchat, ChitchatId, Heartbeat, NodeState};
 use foldhash::{HashMap, HashSet};
 use protocol::{Generation, NodeId};
 
-use super::throttle::THROTTLE_KEY;
 use super::{Member, Members, keys};
 use crate::peer::Peer;
 
@@ -33,7 +32,6 @@ struct Incarnation {
     heartbeat: Heartbeat,
     silent_ticks: u32,
     is_alive: bool,
-    knows_throttle: bool,
     member: Option<Arc<Member>>,
 }
 
@@ -91,11 +89,10 @@ impl KnownIncarnations {
         incarnations.filter(|known| known.is_alive).count()
     }
 
-    /// Whether every live peer is known to tolerate throttled rounds. A joining node is therefore not throttled until
-    /// it has received every peer's state.
-    pub(super) fn allows_throttle(&self) -> bool {
+    /// Whether the state of every live peer has arrived.
+    pub(super) fn knows_all_live_peers(&self) -> bool {
         let mut incarnations = self.incarnations.values();
-        incarnations.all(|known| known.knows_throttle || !known.is_alive)
+        incarnations.all(|known| known.member.is_some() || !known.is_alive)
     }
 
     /// Warns of two nodes with one id, from a copied data directory: each would hide the other from its peers.
@@ -128,7 +125,6 @@ impl Incarnation {
         let is_due = reading.parses_all || is_liveness_changed || self.member.is_none();
         if is_due && self.version != state.max_version() {
             self.version = state.max_version();
-            self.knows_throttle = state.contains_key(THROTTLE_KEY);
             self.member = read_member(id, state, is_alive).map(Arc::new);
             return true;
         }

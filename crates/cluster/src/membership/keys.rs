@@ -2,12 +2,12 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `about` | JSON: name, version, commit, protocol version, features, certificate fingerprint, zone, labels; constant while the node runs |
+//! | `about` | JSON: name, version, commit, protocol version, cluster version, the features of 0.2, certificate fingerprint, zone, labels; constant while the node runs |
 //! | `addresses` | JSON: addresses of its APIs |
 //! | `status` | JSON: leaving, draining, an admin's drain, engine, processes, ids of the cluster's secrets, why it cannot deliver or start instances |
 //! | `load` | JSON: its load and processors |
 //! | `hint:<instance key>` | `<free slots>/<instances>` |
-//! | `frozen:<instance key>` | frozen instances, if any; apart from the hint, which earlier versions could not read with it |
+//! | `frozen:<instance key>` | frozen instances, if any |
 //! | `failing:<instance key>` | instances that fail their health check, if any |
 //! | `unproven:<instance key>` | instances that have only responded with 5xx, if any |
 //! | `work:<instance key>` | `<calls>/<starting instances>`, unless both are 0 |
@@ -21,14 +21,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use config::settings::SECRETS_MAX;
-use protocol::InstanceKey;
 use protocol::api::DrainProgress;
 use protocol::api::NodeAddresses;
+use protocol::{ClusterVersion, InstanceKey};
 use serde::{Deserialize, Serialize};
 
 use super::{Load, LocalState, Processors};
 use crate::hint::CapacityHint;
 use crate::peer::Fingerprint;
+use crate::v0_2;
 
 const ABOUT: &str = "about";
 const ADDRESSES: &str = "addresses";
@@ -62,6 +63,8 @@ struct NodeMetadata {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     commit: Option<String>,
     protocol: u32,
+    #[serde(default)]
+    cluster_version: Option<ClusterVersion>,
     #[serde(default)]
     features: Vec<String>,
     fingerprint: String,
@@ -128,7 +131,8 @@ pub(super) fn write(
                 version: state.version.clone(),
                 commit: state.commit.clone(),
                 protocol: state.protocol_version,
-                features: state.features.clone(),
+                cluster_version: Some(state.cluster_version),
+                features: v0_2::FEATURES.map(str::to_owned).into(),
                 fingerprint: hex::encode(fingerprint.0),
                 zone: state.zone.clone(),
                 labels: state.labels.clone(),
@@ -267,7 +271,9 @@ pub(super) fn read<'a>(
         version: about.version,
         commit: about.commit,
         protocol_version: about.protocol,
-        features: about.features,
+        cluster_version: about
+            .cluster_version
+            .unwrap_or_else(|| v0_2::version_with(&about.features)),
         functions_address: addresses.functions,
         config_address: addresses.config,
         urls: addresses.urls.filter(are_urls).map(Arc::new),

@@ -18,7 +18,7 @@ pub fn local_state(name: &str) -> LocalState {
         version: "0".into(),
         commit: None,
         protocol_version: 1,
-        features: protocol::Feature::supported(),
+        cluster_version: protocol::ClusterVersion::CURRENT,
         functions_address: address,
         config_address: address,
         urls: None,

@@ -130,7 +130,7 @@ fn state(name: &str) -> LocalState {
         version: "0.1.0".into(),
         commit: None,
         protocol_version: 1,
-        features: protocol::Feature::supported(),
+        cluster_version: protocol::ClusterVersion::CURRENT,
         functions_address: ([127, 0, 0, 1], 3000).into(),
         config_address: ([127, 0, 0, 1], 4001).into(),
         urls: None,
@@ -183,6 +183,26 @@ async fn nodes_see_each_other_and_never_themselves() {
         }
     );
     assert!(!one.membership.members().borrow().contains_key(one.id()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_older_than_the_cluster_version_is_no_member() {
+    let one = Start::new("n1", &[]).run().await;
+    let two = Start::new("n2", &[&one]).run().await;
+    two.membership.publish(LocalState {
+        cluster_version: ClusterVersion::PREVIOUS,
+        ..state("n2")
+    });
+    let is_old = |member: &Member| member.state.cluster_version == ClusterVersion::PREVIOUS;
+    one.sees(two.id(), "of the previous version", is_old).await;
+    let version = &one.membership.version;
+    version.send_replace(Some(ClusterVersion::CURRENT));
+    let mut members = one.membership.members();
+    let shut_out = members.wait_for(|members| members.is_empty());
+    assert!(timeout(BOUND, shut_out).await.is_ok());
+    assert!(one.membership.heard.borrow().contains_key(two.id()));
+    two.membership.publish(state("n2"));
+    one.sees_alive(&two).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

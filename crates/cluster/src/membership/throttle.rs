@@ -11,10 +11,6 @@ use tokio::sync::watch;
 
 use super::Members;
 
-/// The gossip key that advertises support for longer rounds. Nodes without it would mistake late heartbeats for
-/// failures.
-pub(super) const THROTTLE_KEY: &str = "throttle";
-
 /// Opens sockets that drop the first message of some exchanges.
 pub(super) struct ThrottledTransport<T> {
     pub(super) inner: T,

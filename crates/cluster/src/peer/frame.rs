@@ -4,7 +4,7 @@
 //! means that the handler ran. Any other status means that it did not, so that the caller may try another node.
 //!
 //! A streamed body has no length; a trailer at its end tells how the run ended. If the trailer is missing, the peer was lost.
-//! Only a caller that accepts trailers gets a streamed response; earlier versions do not accept them.
+//! Only a caller that accepts trailers gets a streamed response.
 //!
 //! `POST /peer/v1/stream` carries an invocation with a streamed request, in chunks both ways. The caller sends the head, and the
 //! client's bytes only after [`CONTINUE`] or the head of a streamed reply, so that it can try another node after a refusal.
@@ -52,8 +52,7 @@ pub(super) const CONTINUE: &[u8] = &[0; 4];
 /// The trailer that confirms that a streamed request was fully read, so the connection can be reused.
 pub(super) const KEPT: &str = "hearth-kept";
 
-/// The body of a 503 from a draining node. Any other 503 means overload. Older callers accept no other status for
-/// either case.
+/// The body of a 503 from a draining node. Any other 503 means overload.
 const DRAINING: &str = "draining";
 
 /// The operations that peers call.

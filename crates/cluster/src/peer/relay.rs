@@ -54,7 +54,7 @@ pub enum RelayRejection {
     Full(usize),
     /// The node did not respond, or cannot run the server.
     Unreachable(String),
-    /// The server did not start. Only a request that may wake it gets this response, so older nodes never see it.
+    /// The server did not start. Only a request that may wake it gets this response.
     StartFailed(String),
 }
 

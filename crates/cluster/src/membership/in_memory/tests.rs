@@ -46,8 +46,8 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node as the version before the throttle did.
-    async fn add_earlier_version(&self) -> ChitchatHandle {
+    /// Starts a node whose raw gossip state can be read.
+    async fn add_observer(&self) -> ChitchatHandle {
         let node = peer(200);
         let id = ChitchatId::new(node.id.as_str(), 1, node.address);
         let bounds = Bounds {
@@ -103,17 +103,17 @@ async fn twice_the_nodes_send_no_more_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rounds_stay_short_while_an_earlier_version_is_alive() {
-    let cluster = Cluster::start(16).await;
-    let earlier = cluster.add_earlier_version().await;
-    cluster.all_see_alive(16).await;
-    let with = cluster.bytes_per_node_and_second().await;
-    let seen_by_earlier = earlier.with_chitchat(|chitchat| chitchat.live_nodes().count());
-    assert_eq!(seen_by_earlier.await, 17);
-    earlier.shutdown().await.unwrap();
-    cluster.all_see_alive(15).await;
-    let without = cluster.bytes_per_node_and_second().await;
-    assert!(with > 1.5 * without, "{with} B/s, then {without} B/s");
+async fn node_gossips_the_throttle_key_for_version_0_2() {
+    let cluster = Cluster::start(2).await;
+    let observer = cluster.add_observer().await;
+    cluster.all_see_alive(2).await;
+    let with_key = observer.with_chitchat(|chitchat| {
+        let states = chitchat.node_states().values();
+        states
+            .filter(|state| state.contains_key("throttle"))
+            .count()
+    });
+    assert_eq!(with_key.await, 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ fn state() -> LocalState {
         version: "0.1.0".into(),
         commit: Some("10c6c90d".into()),
         protocol_version: 1,
-        features: protocol::Feature::supported(),
+        cluster_version: protocol::ClusterVersion::CURRENT,
         functions_address: ([127, 0, 0, 1], 3000).into(),
         config_address: ([127, 0, 0, 1], 4001).into(),
         urls: None,
@@ -78,12 +78,19 @@ fn urls_are_read_unless_they_are_too_long() {
 }
 
 #[test]
-fn node_that_names_no_features_has_none() {
+fn node_without_a_cluster_version_is_judged_by_its_features() {
     let mut entries = write(&state(), Fingerprint([7; 32]), ALL);
     let mut about: serde_json::Value = serde_json::from_str(&entries[ABOUT]).unwrap();
-    about.as_object_mut().unwrap().remove("features").unwrap();
-    entries.insert(ABOUT.to_owned(), about.to_string());
-    assert!(reread(&entries).unwrap().0.features.is_empty());
+    let mut version_of = |about: &serde_json::Value| {
+        entries.insert(ABOUT.to_owned(), about.to_string());
+        reread(&entries).unwrap().0.cluster_version
+    };
+    about.as_object_mut().unwrap().remove("cluster_version");
+    assert_eq!(version_of(&about), ClusterVersion::V0_2);
+    about["features"].as_array_mut().unwrap().pop();
+    assert_eq!(version_of(&about), ClusterVersion::V0_1);
+    about.as_object_mut().unwrap().remove("features");
+    assert_eq!(version_of(&about), ClusterVersion::V0_1);
 }
 
 #[test]

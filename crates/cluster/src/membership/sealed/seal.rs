@@ -12,15 +12,13 @@ use std::fmt;
 use chacha20poly1305::aead::{Aead, AeadInOut, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 
+use crate::v0_2::FIRST_COUNTER;
+
 const VERSION: u8 = 1;
 const SESSION_BYTES: usize = 16;
 const HEADER_BYTES: usize = 1 + SESSION_BYTES + 8;
 const INNER_BYTES: usize = 1 + SESSION_BYTES;
 const TAG_BYTES: usize = 16;
-
-/// A session's first counter. The high bit advertises support for [`Kind::Part`]: older versions count from 0, and no
-/// other field accepts a value that they would ignore.
-const FIRST_COUNTER: u64 = 1 << 63;
 
 /// The bytes that sealing adds to a payload.
 pub(super) const OVERHEAD_BYTES: usize = HEADER_BYTES + INNER_BYTES + TAG_BYTES;
@@ -49,10 +47,6 @@ impl fmt::Debug for Session {
 pub(super) enum Kind {
     /// A gossip message.
     Whole,
-    /// The first half of a gossip message, exchanged with a node that does not support [`Kind::Part`].
-    First,
-    /// The second half of a gossip message.
-    Rest,
     /// Tells the sender's session, in response to a datagram that names another one. Payload: that datagram's counter.
     Hello,
     /// One of the numbered parts of a gossip message.
@@ -63,23 +57,15 @@ impl Kind {
     fn code(self) -> u8 {
         match self {
             Self::Whole => 0,
-            Self::First => 1,
-            Self::Rest => 2,
             Self::Hello => 3,
             Self::Part => 4,
         }
     }
 
     fn from_code(code: u8) -> Option<Self> {
-        [
-            Self::Whole,
-            Self::First,
-            Self::Rest,
-            Self::Hello,
-            Self::Part,
-        ]
-        .into_iter()
-        .find(|kind| kind.code() == code)
+        [Self::Whole, Self::Hello, Self::Part]
+            .into_iter()
+            .find(|kind| kind.code() == code)
     }
 }
 
@@ -91,13 +77,6 @@ pub(super) struct OpenedDatagram {
     pub(super) kind: Kind,
     pub(super) to: Session,
     pub(super) payload: Vec<u8>,
-}
-
-impl OpenedDatagram {
-    /// Whether the sender supports [`Kind::Part`].
-    pub(super) fn sender_joins_parts(&self) -> bool {
-        self.counter >= FIRST_COUNTER
-    }
 }
 
 /// Why a datagram cannot be opened.
@@ -149,12 +128,6 @@ impl Seal {
     pub(super) fn renew(&mut self) {
         self.session = Session::random();
         self.counter = FIRST_COUNTER;
-    }
-
-    /// Simulates an older version without [`Kind::Part`].
-    #[cfg(test)]
-    pub(super) fn count_from_zero(&mut self) {
-        self.counter = 0;
     }
 
     /// Seals one datagram; also returns its counter.
@@ -295,10 +268,10 @@ mod tests {
         fn sealed_datagram_opens(payload: Vec<u8>, to: [u8; 16]) {
             let mut seal = Seal::new(&[[1; 32]], "hearth");
             seal.seal(Kind::Hello, Session::UNKNOWN, b"");
-            let (counter, datagram) = seal.seal(Kind::First, Session(to), &payload);
+            let (counter, datagram) = seal.seal(Kind::Part, Session(to), &payload);
             prop_assert_eq!(datagram.len(), payload.len() + OVERHEAD_BYTES);
             let opened = Seal::new(&[[1; 32]], "hearth").open(&datagram).unwrap();
-            prop_assert_eq!(opened, OpenedDatagram { from: seal.session(), counter, kind: Kind::First, to: Session(to), payload });
+            prop_assert_eq!(opened, OpenedDatagram { from: seal.session(), counter, kind: Kind::Part, to: Session(to), payload });
         }
 
         #[test]

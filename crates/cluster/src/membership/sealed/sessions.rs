@@ -11,10 +11,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 
-use super::parts::{
-    self, DATAGRAM_BYTES_MAX, PARTS_MAX, PAYLOAD_BYTES_MAX, Reassembly, ReassemblyOutcome,
-};
-use super::seal::{Kind, OVERHEAD_BYTES, OpenError, OpenedDatagram, Seal, Session};
+use super::parts::{self, PARTS_MAX, PAYLOAD_BYTES_MAX, Reassembly, ReassemblyOutcome};
+use super::seal::{Kind, OpenError, OpenedDatagram, Seal, Session};
 use super::window::Window;
 
 /// Maximum senders with a replay window. Beyond this, the node starts a new session instead of evicting a window.
@@ -101,7 +99,6 @@ pub(super) struct Sessions {
 #[derive(Debug)]
 struct Sender {
     window: Window,
-    first: Option<(u64, Vec<u8>)>,
     parts: Reassembly,
 }
 
@@ -109,8 +106,6 @@ struct Sender {
 #[derive(Debug, Default)]
 struct Route {
     session: Option<Session>,
-    /// Whether the node of that session reads [`Kind::Part`].
-    joins_parts: bool,
     /// The last message, while the session is not known; it is sent again once it is.
     held: Option<Vec<u8>>,
     recent: VecDeque<u64>,
@@ -158,7 +153,6 @@ impl Sessions {
         }
         let sender = self.senders.entry(opened.from).or_insert_with(|| Sender {
             window: Window::new(),
-            first: None,
             parts: Reassembly::default(),
         });
         if !sender.window.accept(opened.counter) {
@@ -166,15 +160,6 @@ impl Sessions {
         }
         match opened.kind {
             Kind::Hello => return self.handle_hello(address, &opened),
-            Kind::First => sender.first = Some((opened.counter, opened.payload)),
-            Kind::Rest => match sender.first.take() {
-                Some((counter, mut message)) if counter.checked_add(1) == Some(opened.counter) => {
-                    message.extend_from_slice(&opened.payload);
-                    self.set_session(address, &opened);
-                    return Incoming::Deliver(message);
-                }
-                _ => return Incoming::Dropped(Dropped::Incomplete, None),
-            },
             Kind::Part => match sender.parts.add(opened.counter, &opened.payload) {
                 ReassemblyOutcome::Complete(message) => {
                     self.set_session(address, &opened);
@@ -239,7 +224,6 @@ impl Sessions {
     fn set_session(&mut self, address: SocketAddr, received: &OpenedDatagram) {
         let route = route(&mut self.routes, &mut self.uses, address);
         route.session = Some(received.from);
-        route.joins_parts = received.sender_joins_parts();
     }
 }
 
@@ -276,25 +260,16 @@ fn seal_message(seal: &mut Seal, route: &mut Route, message: &[u8]) -> Vec<Vec<u
     datagrams
 }
 
-/// Splits a message into a format that its receiver can reassemble.
+/// Splits a message into the payloads of its datagrams.
 fn payloads(route: &Route, message: &[u8]) -> Vec<(Kind, Vec<u8>)> {
     if message.len() <= PAYLOAD_BYTES_MAX {
         vec![(Kind::Whole, message.to_vec())]
     } else if route.session.is_none() {
         // Never delivered: it only asks for the Hello.
         vec![(Kind::Whole, Vec::new())]
-    } else if route.joins_parts {
+    } else {
         let parts = parts::split(message);
         parts.map(|part| (Kind::Part, part)).collect()
-    } else if (2 * PAYLOAD_BYTES_MAX + 1..=DATAGRAM_BYTES_MAX - OVERHEAD_BYTES)
-        .contains(&message.len())
-    {
-        // Older versions reassemble only two halves, so this message must rely on IP fragmentation, as their own
-        // messages do.
-        vec![(Kind::Whole, message.to_vec())]
-    } else {
-        let (first, rest) = message.split_at(message.len() / 2);
-        vec![(Kind::First, first.to_vec()), (Kind::Rest, rest.to_vec())]
     }
 }
 

@@ -23,7 +23,7 @@ use crate::peer::tls;
 /// How long opening a link may take. Calls use their own connections meanwhile.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause after a link could not be opened, as happens with a draining peer or one of an older version.
+/// The pause after a link could not be opened, as happens with a draining peer.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long sent bytes may stay unacknowledged. The kernel's default would send calls into a dead link for 15 minutes.

@@ -23,8 +23,7 @@ use crate::peer::{Error, Fingerprint, Peer, tls};
 /// How long a connection may be idle: shorter than the idle timeout of common firewalls.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How many connections to one peer are opened at once. More handshakes would delay probes on both nodes, and overflow
-/// the listen queue of an older peer, which holds 128.
+/// How many connections to one peer are opened at once. More handshakes would delay probes on both nodes.
 const HANDSHAKES_MAX: usize = 64;
 
 /// How often a connecting call checks the peer within `cluster.connect_timeout`. It counts checks instead of elapsed

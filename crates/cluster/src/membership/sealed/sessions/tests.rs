@@ -3,6 +3,7 @@ use std::assert_matches;
 use proptest::prelude::*;
 
 use super::*;
+use crate::membership::sealed::parts::DATAGRAM_BYTES_MAX;
 
 fn ends() -> (Sessions, Sessions) {
     (
@@ -148,15 +149,6 @@ fn a_hello_never_answers_a_hello() {
     );
 }
 
-/// Two ends that know each other; the second is of a version that joins only halves.
-fn ends_with_earlier_version() -> (Sessions, Sessions) {
-    let (mut one, mut earlier) = ends();
-    earlier.seal.count_from_zero();
-    let first = one.outgoing(address(2), b"syn");
-    assert_eq!(exchange(&mut one, &mut earlier, first).1, [b"syn"]);
-    (one, earlier)
-}
-
 fn message_of(len: usize) -> Vec<u8> {
     (0..=250).cycle().take(len).collect()
 }
@@ -182,37 +174,10 @@ fn large_message_arrives_in_datagrams_of_at_most_1200_bytes() {
 }
 
 #[test]
-fn earlier_version_gets_only_what_it_can_join() {
-    for len in LENGTHS {
-        let (mut one, mut earlier) = ends_with_earlier_version();
-        let datagrams = one.outgoing(address(2), &message_of(len));
-        let bytes_max = if len <= 2 * PAYLOAD_BYTES_MAX {
-            1200
-        } else {
-            DATAGRAM_BYTES_MAX
-        };
-        for datagram in &datagrams {
-            assert_ne!(earlier.seal.open(datagram).unwrap().kind, Kind::Part);
-            assert!(datagram.len() <= bytes_max);
-        }
-        let delivered = exchange(&mut one, &mut earlier, datagrams).1;
-        assert_eq!(delivered, [message_of(len)]);
-    }
-}
-
-#[test]
-fn half_a_message_is_dropped() {
-    let (mut one, mut other) = ends_with_earlier_version();
-    let datagrams = one.outgoing(address(2), &vec![1; DATAGRAM_BYTES_MAX]);
-    let rest_only = other.incoming(address(1), &datagrams[1]);
-    assert_eq!(rest_only, Incoming::Dropped(Dropped::Incomplete, None));
-    // A late first part is not joined with the second part of another message.
-    assert_eq!(other.incoming(address(1), &datagrams[0]), Incoming::Nothing);
-    let next = one.outgoing(address(2), &vec![2; DATAGRAM_BYTES_MAX]);
-    assert_eq!(
-        other.incoming(address(1), &next[1]),
-        Incoming::Dropped(Dropped::Incomplete, None)
-    );
+fn counters_tell_version_0_2_that_this_node_joins_parts() {
+    let (mut one, other) = ends();
+    let datagram = one.outgoing(address(2), b"syn").remove(0);
+    assert_eq!(other.seal.open(&datagram).unwrap().counter >> 63, 1);
 }
 
 #[test]
@@ -321,11 +286,11 @@ proptest! {
     /// Input from a node with the secret is validated too: a bug or a later version there must not crash this node.
     #[test]
     fn any_well_sealed_datagram_is_read_without_a_panic(
-        payloads in proptest::collection::vec((0_usize..5, any::<Vec<u8>>()), 1..20),
+        payloads in proptest::collection::vec((0_usize..3, any::<Vec<u8>>()), 1..20),
     ) {
         let (mut one, mut other) = connected_ends();
         for (kind, payload) in payloads {
-            let kind = [Kind::Whole, Kind::First, Kind::Rest, Kind::Hello, Kind::Part][kind];
+            let kind = [Kind::Whole, Kind::Hello, Kind::Part][kind];
             let (_, datagram) = one.seal.seal(kind, other.seal.session(), &payload);
             match other.incoming(address(1), &datagram) {
                 Incoming::Deliver(message) => prop_assert!(kind == Kind::Part || message.ends_with(&payload)),

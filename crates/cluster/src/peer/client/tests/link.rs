@@ -386,10 +386,10 @@ async fn peer_without_heartbeats_keeps_its_calls_but_gets_new_ones_over_http() {
 async fn peer_that_rejects_links_gets_its_calls_over_http() {
     let pair = Pair::new();
     let listener = TcpListener::bind(any_port()).await.unwrap();
-    let older = peer(&pair.callee, listener.local_addr().unwrap());
+    let rejecting = peer(&pair.callee, listener.local_addr().unwrap());
     let rejected = AtomicUsize::new(0);
     let tasks = TaskTracker::new();
-    // An older version ends a handshake that names a protocol which it does not know.
+    // The proxy ends each handshake that asks for a link.
     let proxy = async {
         loop {
             let (mut near, _) = listener.accept().await.unwrap();
@@ -405,7 +405,7 @@ async fn peer_that_rejects_links_gets_its_calls_over_http() {
     };
     let callers = join_all((0..8).map(|_| async {
         for _ in 0..10 {
-            invoke(&pair.client, &older, "hello".into(), BOUND)
+            invoke(&pair.client, &rejecting, "hello".into(), BOUND)
                 .await
                 .unwrap();
         }

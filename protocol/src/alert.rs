@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 use utoipa::ToSchema;
 
 use crate::api::{Finding, Severity};
 use crate::{AlertTargetName, Space};
 
 /// What the cluster sends to a URL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "kebab-case")]
 pub enum AlertFormat {
     /// Alerts as a JSON document.
     Json,
@@ -33,15 +35,7 @@ pub enum AlertFormat {
 impl AlertFormat {
     /// The name used in JSON.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Json => "json",
-            Self::Slack => "slack",
-            Self::Discord => "discord",
-            Self::GoogleChat => "google-chat",
-            Self::Teams => "teams",
-            Self::Ntfy => "ntfy",
-            Self::Heartbeat => "heartbeat",
-        }
+        self.into()
     }
 }
 

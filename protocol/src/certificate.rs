@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
+use strum::{IntoStaticStr, VariantArray};
 use utoipa::ToSchema;
 
 use crate::domain::DomainName;
@@ -123,8 +124,11 @@ pub enum CertificateSource {
 }
 
 /// The state of a host's certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, IntoStaticStr, VariantArray,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum CertificateState {
     /// Nodes serve a certificate that has not expired.
     Valid,
@@ -140,22 +144,10 @@ pub enum CertificateState {
 
 impl CertificateState {
     /// All states.
-    pub const ALL: [Self; 5] = [
-        Self::Valid,
-        Self::Ordering,
-        Self::Failed,
-        Self::Expired,
-        Self::Missing,
-    ];
+    pub const ALL: &[Self] = Self::VARIANTS;
 
     /// The name used in JSON and metrics.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Valid => "valid",
-            Self::Ordering => "ordering",
-            Self::Failed => "failed",
-            Self::Expired => "expired",
-            Self::Missing => "missing",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }

@@ -3,12 +3,14 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 
 use crate::reason::{FieldPath, Reason};
 
 /// What went wrong, as clients and metrics see it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum ErrorCode {
     /// The request is malformed: a missing or wrongly typed field, broken JSON, a value out of range.
     InvalidRequest,
@@ -70,35 +72,7 @@ pub enum ErrorCode {
 impl ErrorCode {
     /// Returns the code, as in `x-hearth-error` and in bodies.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::InvalidRequest => "invalid_request",
-            Self::Unauthorized => "unauthorized",
-            Self::Forbidden => "forbidden",
-            Self::FunctionNotFound => "function_not_found",
-            Self::NotFound => "not_found",
-            Self::MethodNotAllowed => "method_not_allowed",
-            Self::Conflict => "conflict",
-            Self::PayloadTooLarge => "payload_too_large",
-            Self::FunctionBusy => "function_busy",
-            Self::RateLimited => "rate_limited",
-            Self::Overloaded => "overloaded",
-            Self::Draining => "draining",
-            Self::FunctionFailed => "function_failed",
-            Self::MalformedAnswer => "malformed_answer",
-            Self::StartFailed => "start_failed",
-            Self::ImageNotFound => "image_not_found",
-            Self::EngineUnavailable => "engine_unavailable",
-            Self::Unreachable => "unreachable",
-            Self::Interrupted => "interrupted",
-            Self::DeadlineExceeded => "deadline_exceeded",
-            Self::Cancelled => "cancelled",
-            Self::Expired => "expired",
-            Self::StoreUnavailable => "store_unavailable",
-            Self::Vetoed => "vetoed",
-            Self::PluginFailed => "plugin_failed",
-            Self::PeerProtocol => "peer_protocol",
-            Self::Internal => "internal",
-        }
+        self.into()
     }
 }
 
@@ -121,8 +95,9 @@ pub enum Effect {
 }
 
 /// The part of the system an error comes from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Component {
     /// The HTTP edge.
     Gateway,
@@ -143,15 +118,7 @@ pub enum Component {
 impl Component {
     /// Returns the component, as in `x-hearth-error` and in bodies.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Gateway => "gateway",
-            Self::Peer => "peer",
-            Self::Provider => "provider",
-            Self::Function => "function",
-            Self::Store => "store",
-            Self::Queue => "queue",
-            Self::Plugin => "plugin",
-        }
+        self.into()
     }
 }
 

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use strum::{EnumString, IntoStaticStr, VariantNames};
 use utoipa::ToSchema;
 
 use crate::code::Failure;
@@ -86,8 +87,21 @@ pub struct Execution {
 
 /// The status of an execution. `succeeded`, `failed`, `cancelled` and `expired` are final, and an execution reaches
 /// only one of them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    ToSchema,
+    EnumString,
+    IntoStaticStr,
+    VariantNames,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Status {
     /// The execution is being queued, and the client has not received a response yet.
     Accepted,
@@ -181,28 +195,12 @@ impl Execution {
 }
 
 impl Status {
-    /// All statuses.
-    pub const ALL: [Self; 7] = [
-        Self::Accepted,
-        Self::Queued,
-        Self::Running,
-        Self::Succeeded,
-        Self::Failed,
-        Self::Cancelled,
-        Self::Expired,
-    ];
+    /// The names of all statuses.
+    pub const NAMES: &[&str] = Self::VARIANTS;
 
     /// The name used in records and queries.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Accepted => "accepted",
-            Self::Queued => "queued",
-            Self::Running => "running",
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-            Self::Cancelled => "cancelled",
-            Self::Expired => "expired",
-        }
+        self.into()
     }
 
     /// Whether the status is final.
@@ -401,7 +399,8 @@ mod tests {
 
     #[test]
     fn a_status_reads_as_it_is_shown() {
-        for status in Status::ALL {
+        for name in Status::NAMES {
+            let status: Status = name.parse().unwrap();
             let json = serde_json::to_string(&status).unwrap();
             assert_eq!(json, format!("\"{status}\""));
         }

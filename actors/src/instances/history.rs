@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use protocol::api::ScalingDecision;
 use protocol::{InstanceId, Version};
+use strum::IntoStaticStr;
 
 const ENTRIES_MAX: usize = 50;
 /// Reasons are truncated, because a start error includes the function's output.
@@ -25,7 +26,8 @@ pub(crate) struct History {
 }
 
 /// What was done with an instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub(crate) enum Step {
     Start,
     Adopt,
@@ -118,15 +120,7 @@ impl History {
 
 impl Step {
     fn as_str(self) -> &'static str {
-        match self {
-            Self::Start => "start",
-            Self::Adopt => "adopt",
-            Self::Freeze => "freeze",
-            Self::Thaw => "thaw",
-            Self::Reclaim => "reclaim",
-            Self::Stop => "stop",
-            Self::Fail => "fail",
-        }
+        self.into()
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use protocol::Space;
 use serde::{Deserialize, Serialize};
+use strum::{IntoStaticStr, VariantArray};
 
 use crate::audit::{ActorKind, AuditActor};
 use crate::ci::CiJob;
@@ -23,8 +24,11 @@ use crate::records::user::{Role, UserId};
     Serialize,
     Deserialize,
     utoipa::ToSchema,
+    IntoStaticStr,
+    VariantArray,
 )]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Scope {
     /// Runs functions.
     Invoke,
@@ -40,23 +44,11 @@ pub enum Scope {
 
 impl Scope {
     /// All scopes.
-    pub const ALL: [Self; 5] = [
-        Self::Invoke,
-        Self::Emit,
-        Self::Read,
-        Self::Write,
-        Self::Admin,
-    ];
+    pub const ALL: &[Self] = Self::VARIANTS;
 
     /// The scope's name.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Invoke => "invoke",
-            Self::Emit => "emit",
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Admin => "admin",
-        }
+        self.into()
     }
 }
 
@@ -380,12 +372,12 @@ mod tests {
     fn viewer_only_reads_with_every_credential() {
         for credential in [
             session(),
-            key(&Scope::ALL, None),
-            key(&Scope::ALL, Some(&["viewed"])),
+            key(Scope::ALL, None),
+            key(Scope::ALL, Some(&["viewed"])),
         ] {
             let viewer = caller(Role::Member, credential);
             assert!(viewer.is_viewer(&space("viewed")) && !viewer.is_viewer(&space("team")));
-            for scope in Scope::ALL {
+            for &scope in Scope::ALL {
                 check(&viewer, "viewed", scope, scope == Scope::Read);
             }
         }

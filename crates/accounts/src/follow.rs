@@ -56,7 +56,7 @@ pub(crate) async fn start(
     tracker: &TaskTracker,
     stop: &CancellationToken,
 ) {
-    for kind in Kind::ALL {
+    for &kind in Kind::ALL {
         let follow = follow(accounts.clone(), kind);
         tracker.spawn(stop.clone().run_until_cancelled_owned(follow));
     }

@@ -12,12 +12,13 @@ use foldhash::HashMap;
 use protocol::{Space, UserLimits};
 use serde::{Deserialize, Serialize};
 use store::{Change, Entry, Listing};
+use strum::VariantArray;
 
 use crate::records::user::{Role, UserId, UserState};
 use crate::records::{Millis, key, login, session, signing, space, user};
 
 /// The kinds of records, each with a watch of its own.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, VariantArray)]
 pub(crate) enum Kind {
     Users,
     Sessions,
@@ -28,14 +29,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 6] = [
-        Self::Users,
-        Self::Sessions,
-        Self::Keys,
-        Self::Signing,
-        Self::Spaces,
-        Self::Logins,
-    ];
+    pub(crate) const ALL: &[Self] = Self::VARIANTS;
 
     pub(crate) fn prefix(self) -> &'static str {
         match self {
@@ -50,7 +44,7 @@ impl Kind {
 
     /// The kind and the name of the record with this key.
     pub(crate) fn of(key: &str) -> Option<(Self, &str)> {
-        let mut kinds = Self::ALL.into_iter();
+        let mut kinds = Self::ALL.iter().copied();
         kinds.find_map(|kind| Some((kind, key.strip_prefix(kind.prefix())?)))
     }
 }

@@ -43,7 +43,7 @@ pub(crate) async fn run(inner: &Inner) {
 
 fn count_states(inner: &Inner) {
     let statuses = inner.statuses(None);
-    for state in CertificateState::ALL {
+    for &state in CertificateState::ALL {
         let count = statuses
             .iter()
             .filter(|status| status.state == state)

@@ -459,13 +459,11 @@ pub(crate) fn group(text: &str) -> Result<String, String> {
 
 fn status(text: &str) -> Result<StatusFilter, String> {
     let is_waiting = text == WAITING;
-    let found = Status::ALL
-        .into_iter()
-        .find(|status| status.as_str() == text);
+    let found = text.parse::<Status>().ok();
     let status = found.or_else(|| is_waiting.then_some(Status::Running));
     let wanted = status.map(|status| StatusFilter { status, is_waiting });
     wanted.ok_or_else(|| {
-        let all = Status::ALL.map(Status::as_str).join(", ");
+        let all = Status::NAMES.join(", ");
         format!("expected one of: {all}, {WAITING}")
     })
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use config::settings::{OnFailure, PluginSettings, PluginsSettings};
 use parking_lot::Mutex;
 use plugins::{Mode, PluginRejection, Stage, Subject};
+use strum::IntoStaticStr;
 use support::failure_log::FailureLog;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -39,7 +40,8 @@ pub(crate) struct Plugin {
 }
 
 /// How a call ended, as it is counted.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 enum Outcome {
     Passed,
     Changed,
@@ -249,14 +251,6 @@ fn apply_answer(answer: &[u8], subject: &mut dyn Subject) -> Result<AppliedAnswe
 
 impl Outcome {
     fn label(self) -> &'static str {
-        match self {
-            Self::Passed => "passed",
-            Self::Changed => "changed",
-            Self::Vetoed => "vetoed",
-            Self::Failed => "failed",
-            Self::TimedOut => "timed_out",
-            Self::Busy => "busy",
-            Self::Dropped => "dropped",
-        }
+        self.into()
     }
 }

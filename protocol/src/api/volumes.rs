@@ -1,6 +1,7 @@
 //! Volumes as the API shows them, their backups, and the operations on them. Times are milliseconds since 1970.
 
 use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
 use utoipa::ToSchema;
 
 use super::findings::Finding;
@@ -51,8 +52,9 @@ pub struct VolumeView {
 }
 
 /// The state of a volume, as its node reports it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum VolumeState {
     /// No instance has used the volume yet.
     New,
@@ -69,13 +71,7 @@ pub enum VolumeState {
 impl VolumeState {
     /// The state as the API names it.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::New => "new",
-            Self::Mounted => "mounted",
-            Self::Idle => "idle",
-            Self::Away => "away",
-            Self::Missing => "missing",
-        }
+        self.into()
     }
 }
 
@@ -111,8 +107,11 @@ pub struct VolumeBackup {
 }
 
 /// What `restic check` has found out about a backup.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum BackupIntegrity {
     /// The check after this backup passed.
     Verified,
@@ -127,11 +126,7 @@ pub enum BackupIntegrity {
 impl BackupIntegrity {
     /// The value as the API names it.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Verified => "verified",
-            Self::Suspect => "suspect",
-            Self::Unchecked => "unchecked",
-        }
+        self.into()
     }
 }
 

@@ -25,6 +25,7 @@ use protocol::api::NodeScaling;
 use protocol::peer::{HEAD_BYTES_MAX, InvokeHead, PROTOCOL_VERSION, ReplyHead};
 use protocol::{Failure, FunctionId, Space};
 use serde::{Deserialize, Serialize};
+use strum::{IntoStaticStr, VariantArray};
 
 use super::{Error, Peer, TLS_NAME};
 
@@ -56,7 +57,8 @@ pub(super) const KEPT: &str = "hearth-kept";
 const DRAINING: &str = "draining";
 
 /// The operations that peers call.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "kebab-case")]
 pub(super) enum Operation {
     Invoke,
     Probe,
@@ -119,35 +121,19 @@ pub(super) struct Scaling {
 }
 
 impl Operation {
-    const ALL: [Self; 8] = [
-        Self::Invoke,
-        Self::Probe,
-        Self::ResolveImage,
-        Self::Logs,
-        Self::Scaling,
-        Self::Query,
-        Self::Stream,
-        Self::Collect,
-    ];
+    const ALL: &[Self] = Self::VARIANTS;
 
     fn name(self) -> &'static str {
-        match self {
-            Self::Invoke => "invoke",
-            Self::Probe => "probe",
-            Self::ResolveImage => "resolve-image",
-            Self::Logs => "logs",
-            Self::Scaling => "scaling",
-            Self::Query => "query",
-            Self::Stream => "stream",
-            Self::Collect => "collect",
-        }
+        self.into()
     }
 
     /// Returns the request line, without the HTTP version.
     fn line(self) -> &'static str {
-        static LINES: LazyLock<[String; Operation::ALL.len()]> = LazyLock::new(|| {
-            Operation::ALL
-                .map(|operation| format!("POST /peer/v{PROTOCOL_VERSION}/{}", operation.name()))
+        static LINES: LazyLock<Vec<String>> = LazyLock::new(|| {
+            let line = |operation: &Operation| {
+                format!("POST /peer/v{PROTOCOL_VERSION}/{}", operation.name())
+            };
+            Operation::ALL.iter().map(line).collect()
         });
         &LINES[self as usize]
     }
@@ -166,7 +152,8 @@ impl Operation {
             Err(_) => return Err(Refusal::Unknown),
         }
         let operation = Self::ALL
-            .into_iter()
+            .iter()
+            .copied()
             .find(|operation| operation.name() == name);
         operation
             .filter(|_| request.method() == Method::POST)

@@ -9,6 +9,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use strum::{FromRepr, VariantArray};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::frame::SMALL_BYTES_MAX;
@@ -34,7 +35,8 @@ const KEPT_BYTES_MAX: usize = 64 * 1024;
 pub type CallId = u64;
 
 /// What a frame means.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, FromRepr, VariantArray)]
+#[repr(u8)]
 pub enum Kind {
     /// From the caller: an invocation. The body is the message of `protocol::peer`.
     Call = 1,
@@ -85,19 +87,6 @@ impl From<FrameError> for io::Error {
     }
 }
 
-impl Kind {
-    const ALL: [Self; 8] = [
-        Self::Call,
-        Self::Cancel,
-        Self::Ready,
-        Self::Reply,
-        Self::Held,
-        Self::Declined,
-        Self::Lost,
-        Self::Closing,
-    ];
-}
-
 impl Frame {
     /// Appends a frame whose body consists of `pieces`.
     ///
@@ -125,8 +114,7 @@ impl Frame {
             return Ok(None);
         };
         let number = header.get_u8();
-        let kind = Kind::ALL.into_iter().find(|kind| *kind as u8 == number);
-        let kind = kind.ok_or(FrameError::UnknownKind(number))?;
+        let kind = Kind::from_repr(number).ok_or(FrameError::UnknownKind(number))?;
         let call = header.get_u64();
         let length = header.get_u32() as usize;
         if length > BODY_BYTES_MAX {
@@ -216,7 +204,7 @@ mod tests {
 
     fn frames() -> impl Strategy<Value = Vec<Frame>> {
         let frame = (
-            proptest::sample::select(&Kind::ALL[..]),
+            proptest::sample::select(Kind::VARIANTS),
             any::<u64>(),
             any::<Vec<u8>>(),
         );

@@ -315,11 +315,9 @@ fn parse_id(id: &str) -> Result<ExecutionId, String> {
 }
 
 fn parse_status(text: &str) -> Result<Status, Error> {
-    let status = Status::ALL
-        .into_iter()
-        .find(|status| status.as_str() == text);
+    let status = text.parse::<Status>().ok();
     status.ok_or_else(|| {
-        let all = Status::ALL.map(Status::as_str).join(", ");
+        let all = Status::NAMES.join(", ");
         Error::invalid(format!("status is \"{text}\", expected one of: {all}"))
     })
 }

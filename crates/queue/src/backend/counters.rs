@@ -1,11 +1,13 @@
 //! Counts what happens to the deliveries of a node, so that an audit can compare the counts with the storage.
 
-use std::fmt;
+use std::{array, fmt};
 
 use metrics::Counter;
+use strum::{IntoStaticStr, VariantArray};
 
 /// What happened to a delivery on this node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum Change {
     /// Accepted by this node.
     Accepted,
@@ -58,37 +60,11 @@ pub struct Audit {
 
 impl Change {
     /// All variants, in declaration order.
-    pub const ALL: [Self; 12] = [
-        Self::Accepted,
-        Self::Found,
-        Self::TakenOver,
-        Self::Redriven,
-        Self::Retried,
-        Self::Delivered,
-        Self::DeadLettered,
-        Self::Failed,
-        Self::Void,
-        Self::Cancelled,
-        Self::GivenUp,
-        Self::Lost,
-    ];
+    pub const ALL: &[Self] = Self::VARIANTS;
 
     /// The label in metrics and logs.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Accepted => "accepted",
-            Self::Found => "found",
-            Self::TakenOver => "taken_over",
-            Self::Redriven => "redriven",
-            Self::Retried => "retried",
-            Self::Delivered => "delivered",
-            Self::DeadLettered => "dead_lettered",
-            Self::Failed => "failed",
-            Self::Void => "void",
-            Self::Cancelled => "cancelled",
-            Self::GivenUp => "given_up",
-            Self::Lost => "lost",
-        }
+    pub fn name(self) -> &'static str {
+        self.into()
     }
 
     /// The effect on the number of deliveries on this node.
@@ -158,14 +134,15 @@ impl Ledger {
 impl Counters {
     /// Registers the metrics. Install the metrics recorder first.
     pub fn exported() -> Self {
-        Self(Change::ALL.map(
-            |change| metrics::counter!("hearth_queue_deliveries_total", "change" => change.name()),
-        ))
+        Self(array::from_fn(|index| {
+            let change = Change::ALL[index].name();
+            metrics::counter!("hearth_queue_deliveries_total", "change" => change)
+        }))
     }
 
     /// Metrics that are not exported.
     pub fn none() -> Self {
-        Self(Change::ALL.map(|_| Counter::noop()))
+        Self(array::from_fn(|_| Counter::noop()))
     }
 }
 
@@ -203,7 +180,7 @@ mod tests {
     #[test]
     fn added_minus_removed_is_pending() {
         let mut ledger = Ledger::default();
-        for (place, change) in Change::ALL.into_iter().enumerate() {
+        for (place, &change) in Change::ALL.iter().enumerate() {
             assert_eq!(change as usize, place, "{change:?}");
             let before = ledger.counts().pending();
             ledger.note(change, 3);

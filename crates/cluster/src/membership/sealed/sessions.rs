@@ -11,6 +11,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 
+use strum::IntoStaticStr;
+
 use super::parts::{self, PARTS_MAX, PAYLOAD_BYTES_MAX, Reassembly, ReassemblyOutcome};
 use super::seal::{Kind, OpenError, OpenedDatagram, Seal, Session};
 use super::window::Window;
@@ -38,7 +40,8 @@ pub(super) enum Incoming {
 }
 
 /// Why a datagram was dropped, which is the metric's label.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub(super) enum Dropped {
     /// Shorter than any valid datagram.
     Short,
@@ -62,17 +65,7 @@ pub(super) enum Dropped {
 
 impl Dropped {
     pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::Short => "short",
-            Self::Version => "version",
-            Self::Key => "key",
-            Self::Malformed => "malformed",
-            Self::Replay => "replay",
-            Self::Stale => "stale",
-            Self::Incomplete => "incomplete",
-            Self::Own => "own",
-            Self::Stray => "stray",
-        }
+        self.into()
     }
 }
 

@@ -30,7 +30,7 @@ fn paths_name_version_and_operation() {
 
 #[test]
 fn our_requests_are_read_by_our_server() {
-    for operation in Operation::ALL {
+    for &operation in Operation::ALL {
         let (method, uri) = operation.line().split_once(' ').unwrap();
         check_operation(method, uri, Ok(operation));
     }

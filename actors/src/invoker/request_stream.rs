@@ -144,8 +144,8 @@ impl Invoker {
 }
 
 fn is_event_stream(content_type: Option<&str>) -> bool {
-    let media_type = content_type.and_then(|text| text.split(';').next());
-    media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("text/event-stream"))
+    let media_type = content_type.map(protocol::media_type::essence);
+    media_type.is_some_and(|name| name.eq_ignore_ascii_case("text/event-stream"))
 }
 
 /// Checks that a function still accepts streams. Its record may have changed since the gateway looked it up.

@@ -58,7 +58,7 @@ impl Payload {
 
     /// The text of form data, which typed subscriptions receive without base64 encoding.
     pub fn form_text(&self, data_type: &str) -> Option<&str> {
-        let essence = data_type.split(';').next().unwrap_or("").trim();
+        let essence = crate::media_type::essence(data_type);
         let is_form = ["application/x-www-form-urlencoded", "multipart/form-data"]
             .iter()
             .any(|form| essence.eq_ignore_ascii_case(form));
@@ -126,7 +126,7 @@ pub fn is_json(content_type: &str) -> bool {
     if content_type == "application/json" {
         return true;
     }
-    let essence = content_type.split(';').next().unwrap_or("").trim();
+    let essence = crate::media_type::essence(content_type);
     let suffix = essence
         .len()
         .checked_sub(5)

@@ -205,7 +205,7 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
         api,
         ..
     } = setup;
-    let settings_file = shell_word(settings_file);
+    let settings_file = shlex::try_quote(settings_file).unwrap_or_default();
     let (here, there) = if is_service {
         (
             "sudo hearth".to_owned(),
@@ -279,16 +279,4 @@ fn describe(command: &SetupCommand, setup: &MachineSetup, is_service: bool) -> S
     }
     parts.extend(setup.notes.iter().cloned());
     parts.join("\n\n")
-}
-
-/// Quotes a path for a command that the user copies.
-fn shell_word(path: &str) -> String {
-    if path
-        .chars()
-        .all(|letter| letter.is_ascii_alphanumeric() || "/._-".contains(letter))
-    {
-        path.to_owned()
-    } else {
-        format!("'{}'", path.replace('\'', r"'\''"))
-    }
 }

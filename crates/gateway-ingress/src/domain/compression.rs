@@ -142,8 +142,7 @@ fn weight(parameter: &str) -> Option<f32> {
 /// Whether a media type is text, or compresses as well as text. Event streams are excluded, because proxies and clients tend to buffer compressed ones.
 fn is_text(content_type: &HeaderValue) -> bool {
     let value = content_type.to_str().unwrap_or_default();
-    let media_type = value.split(';').next().unwrap_or(value);
-    let media_type = media_type.trim().to_ascii_lowercase();
+    let media_type = protocol::media_type::essence(value).to_ascii_lowercase();
     match media_type.split_once('/') {
         Some(("text", subtype)) => subtype != "event-stream",
         Some(

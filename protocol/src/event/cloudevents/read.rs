@@ -68,8 +68,7 @@ impl Mode {
         content_type: Option<&str>,
         names: impl Iterator<Item = &'a str>,
     ) -> Result<Option<Self>, Invalid> {
-        let essence = content_type.and_then(|value| value.split(';').next());
-        let essence = essence.unwrap_or_default().trim();
+        let essence = content_type.map_or_default(crate::media_type::essence);
         if essence.eq_ignore_ascii_case(STRUCTURED_TYPE) {
             return Ok(Some(Self::Structured));
         }

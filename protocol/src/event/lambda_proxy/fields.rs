@@ -45,9 +45,10 @@ pub(super) fn body<'a>(
         return (None, false);
     }
     let content_type = request.header("content-type").unwrap_or_default();
-    let mut parts = content_type.split(';');
-    let essence = parts.next().unwrap_or_default().trim().to_ascii_lowercase();
-    let mut parameters = parts.filter_map(|parameter| parameter.split_once('='));
+    let essence = crate::media_type::essence(content_type).to_ascii_lowercase();
+    let mut parameters = content_type
+        .split(';')
+        .filter_map(|part| part.split_once('='));
     let charset = parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("charset"));
     let charset = charset.map(|(_, value)| value.trim().trim_matches('"'));
     let is_utf8 = charset.is_none_or(|charset| charset.eq_ignore_ascii_case("utf-8"));

@@ -22,6 +22,7 @@ use crate::wire;
 
 mod drainer;
 mod jobs;
+mod migrations;
 mod secret_check;
 mod start;
 mod stop;

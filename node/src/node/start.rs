@@ -32,6 +32,7 @@ use vault::Vault;
 use workflows::Workflows;
 
 use super::drainer::{self, Drainer};
+use super::migrations::Migrator;
 use super::secret_check::{SecretCheck, SecretConflict};
 use super::{Node, NodeHandle, StartError};
 use crate::events::{Events, Queues};
@@ -192,6 +193,12 @@ impl Startup<'_> {
         let inner_address = ports.inner.address();
         let (vault, secret_check) = self.follow_store(&keyring, heartbeats.clone()).await?;
         let membership = self.join(ports.peer.gossip, peer_address, keyring).await?;
+        let migrator = Migrator {
+            store: Arc::clone(&self.store),
+            version: member_list.version(),
+        };
+        let may_have_peers = self.store.etcd().is_some() || !self.settings.cluster.seeds.is_empty();
+        Box::pin(migrator.run_at_start(may_have_peers)).await;
         let queues = Queues::open(self.settings, self.identity, &membership).await?;
         let callers = Callers::new(inner_address, ports.inner.more());
         let actors = self.start_actors(
@@ -205,6 +212,7 @@ impl Startup<'_> {
         let (running, accounts, destinations) = actors.await?;
         let peer_server = self.serve_peers(ports.peer.calls, &membership, &running)?;
         let control = &running.control;
+        self.spawn(Box::pin(migrator.run(control.clone())));
         let certificates = self.start_certificates(control, vault.clone());
         let queue = Arc::clone(queues.custom());
         self.spawn(report_delivery_problems(queue, Arc::clone(&membership)));

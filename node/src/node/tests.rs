@@ -12,6 +12,7 @@ mod cluster;
 mod commands;
 mod link;
 mod load;
+mod migrations;
 mod program;
 mod runtime;
 mod slow_calls;

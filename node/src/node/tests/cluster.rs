@@ -160,6 +160,11 @@ impl Cluster {
         &mut self.machines[node].settings
     }
 
+    /// The store that the nodes share.
+    pub(super) fn records(&self) -> &MemoryStore {
+        &self.machines[0].store.records
+    }
+
     pub(super) fn set_store_down(&self, is_down: bool) {
         for machine in &self.machines {
             machine.store.is_down.store(is_down, Ordering::SeqCst);

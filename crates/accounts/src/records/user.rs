@@ -193,7 +193,7 @@ pub(crate) struct Record {
     pub(crate) role: Role,
     #[serde(default)]
     pub(crate) spaces: BTreeSet<Space>,
-    /// Stored separately from `spaces`, so that older nodes grant viewers no access.
+    /// The spaces in which the user is a viewer.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) viewer_spaces: BTreeSet<Space>,
     #[serde(default)]

@@ -95,7 +95,6 @@ async fn viewer_is_stored_apart_from_members() {
     assert_eq!(rights().await, [true, true]);
     accounts.join_space_as_viewer(&id, &team).await.unwrap();
     assert_eq!(rights().await, [true, false]);
-    // A node of an earlier version reads only `spaces`.
     let stored = store.get(&id.record_key()).await.unwrap().unwrap();
     let stored: serde_json::Value = serde_json::from_slice(&stored.value).unwrap();
     assert_eq!(stored["spaces"], serde_json::json!([]));

@@ -386,8 +386,7 @@ impl LocalRuns {
 }
 
 impl Record {
-    /// The attempts that count towards the limit. Earlier versions do not store this, so a running execution counts at
-    /// least one.
+    /// The attempts that count towards the limit. A running execution has used at least one.
     fn attempts_used(&self) -> u32 {
         self.attempts_used
             .max(u32::from(self.execution.status == Status::Running))

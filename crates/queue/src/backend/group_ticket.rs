@@ -1,7 +1,6 @@
 //! The ticket that links a queued event to its group.
 //!
-//! A ticket is stored as a MessagePack array after the encoded event. Earlier versions preserve those bytes when they
-//! rewrite a record, whereas they would drop a new field.
+//! A ticket is stored as a MessagePack array after the encoded event.
 
 use serde::de::IgnoredAny;
 

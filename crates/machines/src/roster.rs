@@ -44,7 +44,7 @@ pub(crate) struct Roster {
     pub(crate) is_etcd_shared: bool,
     pub(crate) machines: Vec<Machine>,
     pub(crate) tokens: Vec<TokenRecord>,
-    /// The owner of each join token that has one, by the ID of the token.
+    /// The session or API key that created each token, by token ID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) token_owners: BTreeMap<String, String>,
     pub(crate) admin_token: AdminTokenHash,

@@ -19,7 +19,6 @@ use crate::options::Options;
 use crate::password;
 use crate::records::{self, List, text};
 
-mod env_file;
 mod foreign;
 #[cfg(test)]
 mod tests;
@@ -265,7 +264,7 @@ async fn import(
 ) -> Result<(), Failure> {
     let file = shown(&args.file);
     let text = console.read_text_within(&args.file, ENV_FILE_BYTES_MAX)?;
-    let mut values = env_file::parse(&text)
+    let mut values = manifest::env_file::secrets(&text)
         .map_err(|(line, why)| Failure::usage(format!("{file}:{line}: {why}")))?;
     let blank = Vec::from_iter(
         values

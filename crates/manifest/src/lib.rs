@@ -2,6 +2,7 @@
 //!
 //! - [`Project`] is a manifest that has been read and checked. It yields the records and specs that the API takes.
 //! - [`compose`] writes the manifest for a Compose project.
+//! - [`env_file`] parses `.env` files, for Compose projects and for secrets.
 //! - [`build_context`] tells which files a container engine would copy into an image.
 //!
 //! # Invariants
@@ -13,6 +14,7 @@
 mod build;
 pub mod build_context;
 pub mod compose;
+pub mod env_file;
 mod error;
 mod manifest;
 

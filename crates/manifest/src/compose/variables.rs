@@ -12,7 +12,7 @@ use super::credentials::{is_secret, is_secret_name};
 use super::harmless::is_harmless;
 use super::report::Report;
 use super::yaml::{Location, Source};
-use crate::Error;
+use crate::{Error, env_file};
 
 pub(super) const MARK: char = '\0';
 
@@ -199,47 +199,25 @@ impl Variables {
     ) -> Result<BTreeMap<String, Variable>, Error> {
         let outer = self.values.clone();
         let mut parsed = BTreeMap::new();
-        let text = file.text.replace("\r\n", "\n");
-        if text.contains('\r') && !text.contains('\n') {
-            return Err(Location::new(&file.source, 1)
-                .error("the lines end in CR alone, expected LF or CRLF"));
-        }
-        let mut lines = (1..).zip(text.lines());
-        while let Some((number, line)) = lines.next() {
-            let at = Location::new(&file.source, number);
-            let entry = line.trim_start();
-            if entry.is_empty() || entry.starts_with('#') {
-                continue;
-            }
-            let entry = entry.strip_prefix("export ").unwrap_or(entry);
-            let (name, written) = match entry.split_once(['=', ':']) {
-                Some((name, written)) => (name.trim(), Some(written)),
-                None => (entry.trim(), None),
+        let entries = env_file::parse(&file.text, file.is_raw)
+            .map_err(|(number, why)| Location::new(&file.source, number).error(why))?;
+        for entry in entries {
+            let name = entry.name;
+            let at = Location::new(&file.source, entry.number);
+            let value = match entry.value {
+                None => {
+                    let inherited = self.values.get(name).cloned();
+                    parsed.extend(inherited.map(|variable| (name.to_owned(), variable)));
+                    continue;
+                }
+                Some(value) if file.is_raw => value.text,
+                Some(value) => self.interpolate(&value.template, &at)?,
             };
-            let is_allowed = |c: char| c.is_alphanumeric() || "_.-[]".contains(c);
-            if name.is_empty() || !name.chars().all(is_allowed) || line.contains(MARK) {
-                return Err(at.error("the line is not valid, expected NAME=VALUE"));
-            }
-            let Some(written) = written else {
-                let inherited = self.values.get(name).cloned();
-                parsed.extend(inherited.map(|variable| (name.to_owned(), variable)));
-                continue;
-            };
-            let value = if file.is_raw {
-                written.to_owned()
-            } else {
-                let template = unquote(written, &mut lines.by_ref().map(|(_, line)| line));
-                let unclosed = || at.error(format!("the value of {name} has no closing quote"));
-                self.interpolate(&template.ok_or_else(unclosed)?, &at)?
-            };
+            // The user will find the line with `grep`, and import it alone.
             let is_importable = file.is_plain_utf8
                 && !parsed.contains_key(name)
-                && line
-                    .strip_prefix(name)
-                    .and_then(|rest| rest.strip_prefix('='))
-                    == Some(written)
-                && written.trim_matches(['"', '\'']) == value
-                && (written == value || !file.is_raw);
+                && entry.line.starts_with(&format!("{name}="))
+                && env_file::secrets(entry.line).is_ok_and(|secrets| secrets.values().eq([&value]));
             let origin = if is_importable {
                 Origin::ImportableLine(at)
             } else {
@@ -269,7 +247,7 @@ impl Variables {
                 None if name_len(after) > 0 => after.split_at(name_len(after)),
                 None => {
                     result.push('$');
-                    text = after.strip_prefix('$').unwrap_or(after);
+                    text = after.trim_prefix('$');
                     continue;
                 }
             };
@@ -300,7 +278,7 @@ impl Variables {
         if modifier.starts_with(':') {
             variable.take_if(|variable| reveal(&variable.value, &self.references).is_empty());
         }
-        let operation = modifier.strip_prefix(':').unwrap_or(modifier);
+        let operation = modifier.trim_prefix(':');
         let usage = if operation.starts_with('?') {
             Usage::Required
         } else {
@@ -371,6 +349,7 @@ impl Variables {
 /// The content of a `.env` file.
 pub(super) struct EnvFile {
     pub(super) source: Rc<Source>,
+    /// The decoded text, which contains no NUL.
     pub(super) text: String,
     /// Whether the file has neither a byte order mark nor another encoding, so that `grep` finds its lines.
     pub(super) is_plain_utf8: bool,
@@ -418,47 +397,6 @@ fn split_at_closing_brace(text: &str) -> Option<(&str, &str)> {
     None
 }
 
-/// Converts a value of a `.env` file to text for interpolation. A quoted value can continue in the next lines. Returns
-/// `None` if a quote is not closed.
-fn unquote<'a>(written: &'a str, lines: &mut impl Iterator<Item = &'a str>) -> Option<String> {
-    let mut characters = written.trim_start().chars();
-    let Some(quote) = characters.next().filter(|first| "\"'".contains(*first)) else {
-        let value = written.split_once(" #").map_or(written, |(value, _)| value);
-        return Some(value.trim().to_owned());
-    };
-    let mut value = String::new();
-    loop {
-        match characters.next() {
-            None => {
-                characters = lines.next().filter(|line| !line.contains(MARK))?.chars();
-                value.push('\n');
-            }
-            Some(character) if character == quote => return Some(value),
-            Some('$') if quote == '\'' => value.push_str("$$"),
-            Some('\\') => {
-                let escaped = match characters.clone().next() {
-                    Some('\'') if quote == '\'' => "'",
-                    _ if quote == '\'' => "",
-                    Some('n') => "\n",
-                    Some('r') => "\r",
-                    Some('t') => "\t",
-                    Some('"') => "\"",
-                    Some('\\') => "\\",
-                    Some('$') => "$$",
-                    _ => "",
-                };
-                if escaped.is_empty() {
-                    value.push('\\');
-                } else {
-                    value.push_str(escaped);
-                    characters.next();
-                }
-            }
-            Some(character) => value.push(character),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -488,18 +426,39 @@ mod tests {
         Ok(reveal(&text, &variables.references))
     }
 
-    fn env_value(text: &str) -> Result<Option<String>, Error> {
-        let mut variables = variables();
-        let file = EnvFile {
+    fn env_file(text: &str) -> EnvFile {
+        EnvFile {
             source: source(),
             text: text.to_owned(),
             is_plain_utf8: true,
             is_raw: false,
-        };
-        let parsed = variables.parse_env_file(&file)?;
+        }
+    }
+
+    fn env_value(text: &str) -> Result<Option<String>, Error> {
+        let mut variables = variables();
+        let parsed = variables.parse_env_file(&env_file(text))?;
         Ok(parsed
             .get("X")
             .map(|x| reveal(&x.value, &variables.references)))
+    }
+
+    #[test]
+    fn line_is_importable_only_if_the_import_gives_the_same_value() {
+        for (text, expected) in [
+            ("X=abc\t#d", true),
+            ("X='$A'\r\n", true),
+            ("X=$A", false),
+            ("X=a$$b", false),
+            ("X=`a`", false),
+            ("X='1\n2'", false),
+            ("export X=1", false),
+            ("X=1\nX=2", false),
+        ] {
+            let parsed = variables().parse_env_file(&env_file(text)).unwrap();
+            let is_importable = matches!(parsed["X"].origin, Origin::ImportableLine(_));
+            assert_eq!(is_importable, expected, "{text}");
+        }
     }
 
     #[test]
@@ -536,6 +495,7 @@ mod tests {
             (r"X='$A \n it\'s'", Some(r"$A \n it's")),
             (r#"X="\$A $A\n\"" # why"#, Some("$A a\n\"")),
             ("X=\"1\r\n2\"", Some("1\n2")),
+            ("X=abc\t#d", Some("abc")),
             ("X: 1", Some("1")),
             ("X", None),
         ] {

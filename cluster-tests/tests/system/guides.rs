@@ -12,33 +12,39 @@ use std::process::Command;
 use cluster_tests::node::hearth;
 use cluster_tests::program::library;
 
-/// Starts the shell: a network of its own, so that the default ports are free.
+/// Starts the shell: a network of its own, so that the default ports are free. `start` stands in for the terminal of `hearth dev`.
 const BEGIN: &str = r#"set -euo pipefail
 ip link set lo up
 node=
-terminal=$PWD
 start() {
-  [ -z "$node" ] || { kill "$node"; wait "$node" || true; }
-  (cd "$terminal" && exec "$@") 2> "$HOME/node.log" &
+  [ -z "$node" ] || wait "$node" || true
+  : > ~/node.log
+  "$@" &>> ~/node.log &
   node=$!
-  for _ in $(seq 300); do
-    if hearth ready > /dev/null 2>&1; then return; fi
+  for _ in $(seq 900); do
+    if [ -f hearth.toml ]; then grep 'waiting for changes' ~/node.log; else hearth ready &> /dev/null; fi && return
     sleep 0.1
   done
-  echo "the node is not ready" >&2
+  cat ~/node.log
   return 1
 }
 "#;
 
-/// Stands in for a clone of the repository. Without a network, the shop gets the packages of `scripts/clients.sh`.
-const CLONE: &str = r#"mkdir -p ~/src/hearth/examples
-ln -s ~/src/hearth/examples examples
-tar --create --directory "$repository/examples" --exclude .packages --exclude .hearth shop | tar --extract --directory examples/
-for dir in examples/shop/{web,checkout}; do
+/// Deploys a copy of the example shop, and approves an order. Without a network, it gets the packages of `scripts/clients.sh`.
+const SHOP: &str = r#"start hearth dev
+tar --create --directory "$repository/examples" --exclude .packages --exclude .hearth shop | tar --extract
+for dir in shop/{web,checkout}; do
   mkdir "$dir/.packages"
   ln -s "$libraries"/python3*/site-packages/* "$dir/.packages"
   cp "$dir/requirements.txt" "$dir/.packages"
 done
+cd shop
+hearth up --process --localhost
+id=$(hearth invoke checkout --async --payload '{"order": "A-17", "cents": 2900}')
+until hearth execution show "$id" | grep 'ask .*SUCCEEDED'; do sleep 0.2; done
+hearth execution show "$id"
+hearth execution complete "$id"
+echo "result: $(hearth execution wait "$id")"
 "#;
 
 /// Stands in for pip with the same packages, if they are the versions of the list. Hides the engine, whose builds need a registry.
@@ -90,7 +96,8 @@ unset "${!HEARTH_@}"
 export HEARTH_DOCKER__HOST=unix:///nonexistent/docker.sock no_proxy=localhost,127.0.0.1
 "#;
 
-/// A code block of a page.
+/// A code block of a page, or a comment `<!-- wait until: COMMAND -->`, whose language is `wait`. Such a comment makes the test
+/// wait where a reader would look again.
 struct Block {
     section: String,
     language: String,
@@ -128,7 +135,19 @@ fn quick_start_prints_what_the_readme_shows() {
 
 #[test]
 fn commands_of_the_tour_run_as_they_stand() {
-    check("docs/get-started/tour.md", 10, "");
+    check("docs/get-started/tour.md", 7, "");
+}
+
+#[test]
+fn example_shop_ships_an_approved_order() {
+    let output = run(&format!("{}{SHOP}", begin_with_paths()));
+    for expected in [
+        "release 1 of shop is live in space default web: http://shop.example.com.localhost:4000",
+        "charge STEP SUCCEEDED ... approval CALLBACK STARTED",
+        "result: shipped",
+    ] {
+        assert!(has_text(&output, expected), "{expected}: {output}");
+    }
 }
 
 #[test]
@@ -165,24 +184,21 @@ fn commands_that_set_up_a_cluster_run_as_they_stand() {
 fn check(page: &str, blocks_min: usize, setup: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
     let blocks = blocks(&std::fs::read_to_string(path).expect("read the page"));
-    let mut script = format!(
-        "{BEGIN}repository='{}/..'\nlibraries='{}'\n{CLONE}{setup}",
-        env!("CARGO_MANIFEST_DIR"),
-        library("venv/lib").display()
-    );
-    let commands = blocks.iter().filter(|block| block.language == "sh");
-    let mut count = 0;
-    for Block { section, text, .. } in commands {
-        count += 1;
-        writeln!(script, "echo '=== {section}'").expect("write to a String");
-        // A node runs in a terminal of its own.
-        if text.starts_with("hearth dev") {
-            write!(script, "start {text}")
-        } else {
-            script.write_str(text)
+    let mut script = format!("{}{setup}", begin_with_paths());
+    for block in &blocks {
+        let Block { section, text, .. } = block;
+        match block.language.as_str() {
+            "sh" => {
+                let commands = text.replace("hearth dev", "start hearth dev");
+                write!(script, "echo '=== {section}'\n{commands}")
+            }
+            "wait" => writeln!(script, "until {text} > /dev/null; do sleep 0.2; done"),
+            _ => Ok(()),
         }
         .expect("write to a String");
     }
+    script.push_str("kill $node\nwait $node\n");
+    let count = blocks.iter().filter(|block| block.language == "sh").count();
     assert!(count >= blocks_min, "only {count} blocks have commands");
 
     let output = run(&script);
@@ -196,6 +212,15 @@ fn check(page: &str, blocks_min: usize, setup: &str) {
             "{section}: expected {text}\nin {printed}"
         );
     }
+}
+
+/// [`BEGIN`], with variables for the repository and for the packages of Python.
+fn begin_with_paths() -> String {
+    format!(
+        "{BEGIN}repository='{}/..'\nlibraries='{}'\n",
+        env!("CARGO_MANIFEST_DIR"),
+        library("venv/lib").display()
+    )
 }
 
 /// JSON has line breaks on a terminal only, and `...` stands for what differs from run to run.
@@ -264,6 +289,14 @@ fn blocks(page: &str) -> Vec<Block> {
             (None, None) => {
                 if let Some(heading) = line.strip_prefix("## ") {
                     heading.clone_into(&mut section);
+                }
+                let comment = line.strip_prefix("<!-- wait until: ");
+                if let Some(command) = comment.and_then(|rest| rest.strip_suffix(" -->")) {
+                    blocks.push(Block {
+                        section: section.clone(),
+                        language: "wait".to_owned(),
+                        text: command.to_owned(),
+                    });
                 }
             }
         }

@@ -84,7 +84,6 @@ nav:
       - Maintain:
           - operate/maintenance.md
           - operate/upgrade.md
-          - operate/upgrade-from-0.1.md
           - operate/backup.md
           - operate/volumes.md
           - operate/postgres-standby.md

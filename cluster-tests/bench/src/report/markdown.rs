@@ -68,7 +68,8 @@ fn cells(row: &Row, is_against_build: bool) -> [String; 6] {
     ]
 }
 
-fn ratio(row: &Row) -> String {
+/// Hearth's result divided by the reference's, with its confidence interval.
+pub(super) fn ratio(row: &Row) -> String {
     match (row.ratio, row.interval) {
         (Some(ratio), Some([low, high])) => format!("{ratio:.2} ({low:.2} to {high:.2})"),
         (Some(ratio), None) => format!("{ratio:.2}"),

@@ -20,24 +20,19 @@ const README: &str = "README.md";
 const BEGIN: &str = "<!-- Begin of the results that `bench publish` writes. -->\n";
 const END: &str = "<!-- End of the results. -->\n";
 
-/// The lines of the README's table: a title, and the rows whose references the line shows. Hearth's result is that of the first.
+/// The lines of the README's table: a title, and the rows whose references the line shows. Hearth's result comes from the first row.
 /// The README shows the lines of a group together or not at all, so that it never shows only the favourable one.
 #[rustfmt::skip]
-const SUMMARY: [&[(&str, &[&str])]; 7] = [
-    &[("HTTPS calls with a token, through any of three nodes, to a warm container", &["main_nginx_c64_rps", "main_traefik_c64_rps"])],
-    &[("CPU time of the three nodes for each of those calls", &["main_nginx_c64_cpu_us"])],
-    &[("Cold start of the Python template", &["cold_start_python"])],
+const SUMMARY: [&[(&str, &[&str])]; 5] = [
     &[
-        ("Empty background jobs, with etcd, 75 at once", &["jobs_etcd_rps"]),
-        ("Background jobs of 200 ms, with etcd, 75 at once", &["jobs_etcd_200ms_rps"]),
+        ("HTTPS calls with a token, through any of three nodes, to a warm container", &["main_nginx_c64_rps", "main_traefik_c64_rps"]),
+        ("Median latency of those calls at half load", &["main_nginx_paced_p50"]),
     ],
+    &[("Empty background jobs, with etcd, 75 at once", &["jobs_etcd_rps"])],
+    &[("Workflow steps, with etcd", &["steps_etcd_rps"])],
     &[
-        ("Workflow steps, with etcd", &["steps_etcd_rps"]),
-        ("Workflow steps, with a single node's embedded store", &["steps_embedded_rps"]),
-    ],
-    &[
-        ("Four simulated machines, saturated: p99 latency", &["capacity_haproxy_p99"]),
-        ("Four simulated machines, one of them slow: p99 latency", &["capacity_slow_node_p99"]),
+        ("After a node is killed: time until calls succeed", &["peer_kill_first_success_ms"]),
+        ("After a node is killed: time until its queued work resumes", &["takeover_etcd_first_s"]),
     ],
     &[("Private memory of an idle node, without etcd and spare sandboxes", &["idle_private_mib"])],
 ];
@@ -128,19 +123,25 @@ impl Results {
                 .map(|(title, names)| self.summary_line(title, names));
             lines.collect::<Option<Vec<_>>>()
         });
-        let titles = ["Measurement", "Hearth", "In the same run"];
+        let titles = ["Measurement", "Hearth", "In the same run", "Ratio"];
         let table = markdown::format_table(titles, groups.flatten());
         format!("{}\n\n{table}", self.origin())
     }
 
     /// Returns `None` if the first row was not measured.
-    fn summary_line(&self, title: &str, names: &[&str]) -> Option<[String; 3]> {
+    fn summary_line(&self, title: &str, names: &[&str]) -> Option<[String; 4]> {
         let ours = markdown::ours(self.row(names[0])?);
-        let references: Vec<_> = names
+        let (references, ratios): (Vec<_>, Vec<_>) = names
             .iter()
-            .filter_map(|name| markdown::reference(self.row(name)?, false))
-            .collect();
-        Some([title.to_owned(), ours, references.join("; ")])
+            .filter_map(|name| self.row(name))
+            .filter_map(|row| Some((markdown::reference(row, false)?, markdown::ratio(row))))
+            .unzip();
+        Some([
+            title.to_owned(),
+            ours,
+            references.join("; "),
+            ratios.join("; "),
+        ])
     }
 
     fn origin(&self) -> String {
@@ -216,13 +217,13 @@ mod tests {
     }
 
     #[test]
-    fn readme_shows_both_haproxy_rows_or_neither() {
+    fn readme_shows_both_failover_rows_or_neither() {
         let count = |failed: &[&str]| {
             let readme = parse(&run(failed)).unwrap().readme_part();
-            readme.matches("HAProxy").count()
+            readme.matches("is killed").count()
         };
         assert_eq!(count(&[]), 2);
-        assert_eq!(count(&["capacity_haproxy_p99"]), 0);
+        assert_eq!(count(&["takeover_etcd_first_s"]), 0);
     }
 
     #[test]

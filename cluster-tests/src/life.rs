@@ -313,6 +313,38 @@ impl Outcome {
             .iter()
             .all(|(check, _)| KNOWN_FAILURES.contains(check))
     }
+
+    /// A summary in Markdown, which names the promises that were not checked, and has all details if one was broken.
+    pub fn markdown(&self) -> impl fmt::Display {
+        fmt::from_fn(|f| {
+            let (skipped, checked): (Vec<_>, Vec<_>) = checks::PROMISES
+                .into_iter()
+                .partition(|(check, _)| self.skipped.contains(check));
+            let held = checked
+                .iter()
+                .filter(|(check, _)| self.broken.iter().all(|(broken, _)| broken != check))
+                .count();
+            let actions = self.plan.steps().len();
+            let count = checked.len();
+            writeln!(
+                f,
+                "Over {actions} actions, {held} of {count} checked promises held."
+            )?;
+            if !skipped.is_empty() {
+                writeln!(
+                    f,
+                    "\n**This run did not test databases or volumes.** It ran without `--containers`, so these promises were not checked:\n"
+                )?;
+            }
+            for (_, promise) in skipped {
+                writeln!(f, "- {promise}")?;
+            }
+            if !self.broken.is_empty() {
+                writeln!(f, "\n```text\n{self}```")?;
+            }
+            Ok(())
+        })
+    }
 }
 
 impl fmt::Display for Outcome {

@@ -9,7 +9,7 @@ use super::callers::CALLS_PER_SECOND;
 use super::plot::Plot;
 use super::report::{seconds, write_details};
 use super::{Broken, Report, scenario};
-use crate::heavy_load::Scale;
+use crate::heavy_load::{Counts, Scale};
 
 const HEAD: &str = "\
 | scenario | fault | seed | accepted | lost | duplicated | calls | failed calls | time to recover | longest wait | verdict |
@@ -25,10 +25,6 @@ const COLUMNS: &str = "\
 | calls, failed calls | synchronous calls, which clients do not retry. The verdict is `kept` only if a fault explains each failure |
 | time to recover | from the beginning of a fault to the end of the last call that failed or took more than 1 s; the longest of the scenario |
 | longest wait | from the 202 for an event to its first delivery attempt; the longest of the scenario |";
-
-const HEAVY_LOAD_HEAD: &str = "\
-| scenario | long calls | quick calls | failed | waited for a start | calls in bursts | rejected as overload | failed in bursts |
-|---|--:|--:|--:|--:|--:|--:|--:|";
 
 struct Page<'a> {
     report: &'a Report,
@@ -67,30 +63,26 @@ impl Page<'_> {
         let long_call = Scale::FULL.long_call.as_secs();
         let start = Scale::FULL.start.as_secs();
         let burst_len = Scale::FULL.burst_len;
+        let sum = |count: fn(Counts) -> usize| {
+            self.report
+                .sum(|findings| findings.heavy_load.map_or(0, count))
+        };
+        let total = Counts {
+            long: sum(|counts| counts.long),
+            quick: sum(|counts| counts.quick),
+            failed: sum(|counts| counts.failed),
+            waited: sum(|counts| counts.waited),
+            burst: sum(|counts| counts.burst),
+            burst_rejected: sum(|counts| counts.burst_rejected),
+            burst_failed: sum(|counts| counts.burst_failed),
+        };
         writeln!(
             f,
             "\n## Long calls, slow starts and bursts\n\n\
             Each scenario also sends quick calls and calls of {long_call} s to a function that takes {start} s to start, and bursts of \
             {burst_len} calls to another. The verdict is `kept` only if an unplanned fault explains each failure and each wait.\n\n\
-            {HEAVY_LOAD_HEAD}"
-        )?;
-        for (name, _, outcome) in &self.report.0 {
-            let outcome = outcome.as_ref().ok();
-            if let Some(counts) = outcome.and_then(|outcome| outcome.findings.heavy_load) {
-                writeln!(
-                    f,
-                    "| `{name}` | {} | {} | {} | {} | {} | {} | {} |",
-                    counts.long,
-                    counts.quick,
-                    counts.failed,
-                    counts.waited,
-                    counts.burst,
-                    counts.burst_rejected,
-                    counts.burst_failed,
-                )?;
-            }
-        }
-        Ok(())
+            In total, there were {total}."
+        )
     }
 }
 
@@ -164,7 +156,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::heavy_load::Counts;
     use crate::history::{Findings, History, Outcome};
 
     #[test]
@@ -204,7 +195,8 @@ mod tests {
             "Made by a test.",
             "| 7 | 2 | 1 | 1 | 2 | 1 | 0.5 s | 1.2 s | BROKEN |",
             "| BROKE OFF |",
-            "| `etcd-kill-one` | 30 | 0 | 0 | 0 | 500 | 0 | 0 |",
+            "there were 30 long and 0 quick calls",
+            "500 calls in bursts",
             "](faults.svg)",
             "etcd-kill-one: lost: 2 for a",
             "etcd-cut broke off: no etcd",

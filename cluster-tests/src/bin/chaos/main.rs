@@ -85,8 +85,8 @@ async fn main() -> anyhow::Result<ExitCode> {
 fn append_life(report: &Path, outcome: &life::Outcome) -> anyhow::Result<()> {
     let section = format!(
         "\n## An application's life\n\n\
-        An application runs on three machines, while users deploy, operators repair, and machines fail. A known failure is a \
-        promise that Hearth does not keep yet.\n\n```text\n{outcome}```\n"
+        An application runs on three machines, while users deploy, operators repair, and machines fail. {}",
+        outcome.markdown()
     );
     let file = std::fs::File::options().append(true).open(report);
     file.and_then(|mut file| file.write_all(section.as_bytes()))

@@ -217,7 +217,7 @@ impl Replay {
 }
 
 fn read_trace(path: &str) -> anyhow::Result<Trace> {
-    Ok(Trace::parse(&std::fs::read(path)?)?)
+    Ok(Trace::parse(&std::fs::read_to_string(path)?)?)
 }
 
 fn function_id(index: usize) -> anyhow::Result<FunctionId> {
@@ -259,7 +259,7 @@ late,100,1
 
     #[test]
     fn replay_spreads_a_function_only_with_placement_by_load() {
-        let trace = Trace::parse(TRACE.as_bytes()).unwrap();
+        let trace = Trace::parse(TRACE).unwrap();
         let replay = Replay::new(trace, Duration::from_secs(10), 1);
         let result = replay.run().unwrap();
         assert_eq!((result.calls, result.functions), (10, 2));

@@ -13,8 +13,8 @@ use crate::options::{self, Options};
 use crate::table::table;
 
 const EXAMPLES: &str = "\
-The trace has one row per call, with the columns `func`, `end_timestamp` and `duration`. Times are in seconds. \
-The columns `app` and `memory_mb` are optional.
+The trace is a CSV file with one row per call, and commas or semicolons between the columns. Its first line names the columns \
+`func`, `end_timestamp` and `duration`, and optionally `app` and `memory_mb`. Times are in seconds, written as in 1234.5.
 
 Policies:
   adaptive     what nodes do for functions without `scaling.idleSeconds`
@@ -55,7 +55,7 @@ pub(crate) fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let text = console.read_large(&args.trace)?;
-    let trace = Trace::parse(text.as_bytes())
+    let trace = Trace::parse(&text)
         .map_err(|error| Failure::usage(format!("{}: {error}", shown(&args.trace))))?;
     let fixed = args.idle.iter().map(|idle| Policy::Fixed {
         idle: idle.as_secs_f64(),
@@ -131,8 +131,8 @@ mod tests {
 
     #[test]
     fn unicode_text_of_a_spreadsheet_gives_the_same_result() {
-        let table = trace().replace(',', "\t").replace('.', ",").to_uppercase();
-        let text = format!("\u{feff}Calls in März\n\n{table}").replace('\n', "\r\n");
+        let table = trace().replace(',', ";").to_uppercase();
+        let text = format!("\u{feff}{table}").replace('\n', "\r\n");
         let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), bytes).unwrap();
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn invalid_trace_is_named() {
         for (text, expected) in [
-            ("", "there are no calls"),
+            ("func,duration,end_timestamp", "there are no calls"),
             ("func,duration\nf,1", "the column end_timestamp is missing"),
             (
                 "func,duration,end_timestamp\nf,one,2",

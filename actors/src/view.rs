@@ -103,6 +103,7 @@ impl NodeView {
             revision: self.parts.registry.load().revision.0,
             store_staleness_seconds: self.parts.store.staleness().as_secs_f64(),
             nodes,
+            version: None,
         }
     }
 

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use background::{EventSources, Scheduler};
-use cluster::Membership;
 use cluster::identity::Identity;
+use cluster::membership::list::VersionConflict;
 use cluster::peer::server::PeerServer;
+use cluster::{MemberList, Membership};
 use config::Settings;
 use providers::Launch;
 use store::Store;
@@ -70,6 +71,9 @@ pub enum StartError {
     /// Another node on the same etcd uses a different cluster secret.
     #[error(transparent)]
     SecretConflict(#[from] SecretConflict),
+    /// This node's version does not fit the cluster's.
+    #[error(transparent)]
+    VersionConflict(#[from] VersionConflict),
     /// The config store cannot be opened.
     #[error(transparent)]
     Store(#[from] store::Error),
@@ -96,6 +100,7 @@ impl StartError {
             self,
             Self::Settings(_)
                 | Self::SecretConflict(_)
+                | Self::VersionConflict(_)
                 | Self::Plugin(_)
                 | Self::Listen(gateway::ListenError::Certificate(_))
         )
@@ -157,6 +162,7 @@ pub struct NodeHandle {
     is_fit_to_serve: bool,
     peer_server: PeerServer,
     membership: Arc<Membership>,
+    member_list: Arc<MemberList>,
     secret_check: SecretCheck,
     stop: CancellationToken,
     tracker: TaskTracker,
@@ -241,12 +247,14 @@ impl NodeHandle {
             () = self.running.handle.broken() => {}
             () = self.membership.failed() => tracing::error!("gossip failed, stopping the node"),
             Some(_) = self.secret_check.wait() => {}
+            _ = self.member_list.refused() => {}
         }
     }
 
     /// The error that would have failed the start if etcd and the other nodes had responded in time.
     pub fn late_start_error(&self) -> Option<StartError> {
-        self.secret_check.conflict().map(StartError::from)
+        let secret_conflict = self.secret_check.conflict().map(StartError::from);
+        secret_conflict.or_else(|| self.member_list.refusal().map(StartError::from))
     }
 
     /// Makes [`NodeHandle::stop`] leave instances with volumes running, so that the restarted node can adopt them.

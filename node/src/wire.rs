@@ -248,7 +248,7 @@ pub(crate) fn local_state(settings: &Settings, addresses: gateway::Addresses) ->
         version: env!("CARGO_PKG_VERSION").to_owned(),
         commit: Some(env!("SOURCE_COMMIT").to_owned()).filter(|commit| !commit.is_empty()),
         protocol_version: PROTOCOL_VERSION,
-        features: protocol::Feature::supported(),
+        cluster_version: protocol::ClusterVersion::CURRENT,
         functions_address: addresses.functions,
         config_address: addresses.config,
         urls: Some(Arc::new(crate::addresses::advertised(settings, listeners))),

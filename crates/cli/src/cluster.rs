@@ -1,7 +1,7 @@
 //! `hearth cluster`: shows the nodes, as one of them sees them. Its subcommands set up and maintain the cluster.
 
 use clap::{Args, Subcommand};
-use protocol::api::{Cluster, ClusterHint, ClusterNode};
+use protocol::api::{Cluster, ClusterHint, ClusterNode, ClusterVersionStatus};
 
 use crate::api::paths;
 use crate::console::Console;
@@ -47,7 +47,7 @@ enum ClusterCommand {
     Token(TokenArgs),
     /// List the machines, and their roles in etcd
     Machines,
-    /// Remove a running or lost machine, and revoke its access
+    /// Remove a running or lost machine and revoke its access, or a stopped node of a manual cluster
     Remove(RemoveArgs),
     /// Rotate the admin token created by `hearth cluster init`, and print the new one
     RotateAdminToken,
@@ -103,6 +103,9 @@ pub(crate) async fn run(
     };
     console.text(&summary(&cluster))?;
     console.text(&nodes(&cluster))?;
+    for line in cluster.version.iter().flat_map(version_lines) {
+        console.text(&line)?;
+    }
     for node in &cluster.nodes {
         if let Some(problem) = &node.problem {
             console.text(&format!("node {} gets less work: {problem}", node.name))?;
@@ -136,6 +139,7 @@ fn summary(cluster: &Cluster) -> String {
         revision,
         store_staleness_seconds: staleness,
         nodes,
+        ..
     } = cluster;
     let store = if *staleness > STALENESS_SHOWN_SECONDS {
         format!("no contact with the config store for {staleness:.0} s")
@@ -146,6 +150,24 @@ fn summary(cluster: &Cluster) -> String {
     format!(
         "cluster {name}, as seen by {node}: {alive} of {count} nodes alive, {store}, revision {revision}\n"
     )
+}
+
+/// Names the nodes that are behind. A cluster without any gets no line.
+fn version_lines(version: &ClusterVersionStatus) -> Vec<String> {
+    let current = &version.current;
+    let mut lines = Vec::new();
+    if !version.held_back_by.is_empty() {
+        let names = version.held_back_by.join(", ");
+        lines.push(format!(
+            "the cluster version stays at {current} until you upgrade or remove {names}"
+        ));
+    }
+    for name in &version.shut_out {
+        lines.push(format!(
+            "node {name} is shut out, because it is older than the cluster version {current}"
+        ));
+    }
+    lines
 }
 
 fn nodes(cluster: &Cluster) -> String {

@@ -11,7 +11,7 @@ use actors::queries::QueryHandler;
 use background::Emitter;
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use cluster::Members;
+use cluster::{MemberList, Members};
 use config::Settings;
 use monitor::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
 use monitor::{Monitor, TickCache};
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use crate::containers::{self, ContainerProbe};
 use crate::log::FindingLog;
 use crate::results::{BacklogBaselines, Selection};
-use crate::rules::{self, CLUSTER_CHECKS, NODE_CHECKS, SCHEDULES, WORKLOADS};
+use crate::rules::{self, CLUSTER_CHECKS, NODE_CHECKS, WORKLOADS};
 
 /// How often a node runs its checks for the metrics.
 pub(crate) const INTERVAL: Duration = Duration::from_mins(1);
@@ -49,8 +49,6 @@ pub struct DoctorArgs {
     pub monitor: Arc<Monitor>,
     pub settings: Arc<Settings>,
     pub node_id: NodeId,
-    /// The node's version of Hearth.
-    pub version: String,
     /// The address at which peers reach the node.
     pub address: SocketAddr,
     pub store: Arc<dyn Store>,
@@ -58,6 +56,8 @@ pub struct DoctorArgs {
     pub vault: vault::Vault,
     /// The other nodes.
     pub members: watch::Receiver<Arc<Members>>,
+    /// The cluster version, and the members of a cluster that was set up by hand.
+    pub member_list: Arc<MemberList>,
     /// The machine list, if `hearth cluster init` created the cluster.
     pub machines: Option<Arc<dyn MachineList>>,
     /// The bridges of containers whose firewall rules could not be set, each with the error.
@@ -139,11 +139,6 @@ impl Doctor {
                 self.cluster_findings(),
             );
             let mut report = merge(parts);
-            // Nodes of earlier versions check the schedules themselves.
-            if shared.checks.iter().any(|check| check == SCHEDULES) {
-                report.checks.retain(|check| check != SCHEDULES);
-                report.findings.retain(|finding| finding.check != SCHEDULES);
-            }
             report.checks.extend(shared.checks);
             report.checks.sort();
             report.findings.extend(shared.findings);
@@ -269,19 +264,6 @@ fn merge(parts: NodeResponses<Findings>) -> Findings {
         }
     }
     findings.sort();
-    // A node of an earlier version reports the same finding without its cause, which sorts first.
-    findings.dedup_by(|later, earlier| {
-        let caused_by = later.caused_by.clone();
-        let is_same = *later
-            == Finding {
-                caused_by,
-                ..earlier.clone()
-            };
-        if is_same {
-            std::mem::swap(later, earlier);
-        }
-        is_same
-    });
     Findings {
         checks: checks.into_iter().collect(),
         findings,
@@ -342,30 +324,6 @@ mod tests {
             ("nodes", Some("c")),
         ];
         assert_eq!(listed, expected);
-    }
-
-    #[test]
-    fn merge_keeps_the_cause_that_an_older_node_omits() {
-        let old = finding("nodes", Some("dead"));
-        let new = Finding {
-            caused_by: Some("dead".to_owned()),
-            ..old.clone()
-        };
-        let report = |node: &str, finding| {
-            (
-                node.to_owned(),
-                Findings {
-                    checks: Vec::new(),
-                    findings: vec![finding],
-                },
-            )
-        };
-        let answers = vec![report("a", new.clone()), report("b", old)];
-        let merged = merge(NodeResponses {
-            answers,
-            missing: Vec::new(),
-        });
-        assert_eq!(merged.findings, [new]);
     }
 
     #[test]

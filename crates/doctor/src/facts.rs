@@ -14,6 +14,7 @@ use background::backlog::GroupBacklog;
 use background::run_times::ScheduleKey;
 use catalog::progress::FailedRun;
 use config::Settings;
+use protocol::api::ClusterVersionStatus;
 use protocol::certificate::CertificateStatus;
 use protocol::function::AlertingSpec;
 use protocol::schedule::Plan;
@@ -30,8 +31,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) now_ms: u64,
     /// The size of a recent clock jump that too few other clocks confirm, or 0.
     pub(crate) clock_jump_ms: u64,
-    /// The versions of the live nodes, this one included.
-    pub(crate) versions: BTreeSet<String>,
+    /// The cluster version; `None` until the store has responded.
+    pub(crate) version: Option<ClusterVersionStatus>,
     /// The number of different IP addresses of all nodes.
     pub(crate) machines: usize,
     /// The live peers that this node probed.

@@ -50,6 +50,14 @@ pub(crate) struct ProbeResponse {
     settings: BTreeMap<String, String>,
 }
 
+/// A node that belongs to the cluster, whether gossip knows it or not.
+struct ListedNode {
+    name: String,
+    /// `HOST:PORT`
+    address: String,
+    has_drained: bool,
+}
+
 impl Doctor {
     pub(crate) fn answer_probe(&self) -> ProbeResponse {
         let settings = &self.args.settings;
@@ -95,11 +103,10 @@ impl Doctor {
                 peers.push(probe_live(member, queries));
             }
         }
-        let machines = args.machines.as_ref().map(|machines| machines.peers());
+        let listed = self.listed_nodes();
         let is_listed = |name: &str| {
-            machines
-                .as_ref()
-                .is_none_or(|all| all.iter().any(|(listed, _)| listed == name))
+            let listed = listed.as_ref();
+            listed.is_none_or(|nodes| nodes.iter().any(|node| node.name == name))
         };
         for member in members.values() {
             if !member.is_alive && !self.is_replaced(member, &live) && is_listed(&member.state.name)
@@ -108,9 +115,14 @@ impl Doctor {
                 dead.push(probe_dead(member, is_probed));
             }
         }
-        let listed_count = machines.as_ref().map(Vec::len);
+        let listed_count = listed.as_ref().map(Vec::len);
         let has_dead = !dead.is_empty() || listed_count.is_some_and(|count| count > live.len() + 1);
-        let unheard = self.machines_unknown_to_gossip(&members, machines.unwrap_or_default());
+        let version = args.member_list.status();
+        let mut listed = listed.unwrap_or_default();
+        if let Some(version) = &version {
+            listed.retain(|node| !version.shut_out.contains(&node.name));
+        }
+        let unheard = self.nodes_unknown_to_gossip(&members, listed);
         let (
             (peers, further),
             mut dead,
@@ -132,8 +144,6 @@ impl Doctor {
         );
         dead.extend(unheard);
         drained_dead.retain(|name| dead.iter().any(|peer| peer.name == *name));
-        let mut versions = BTreeSet::from([args.version.clone()]);
-        versions.extend(live.iter().map(|member| member.state.version.clone()));
         let mut hosts: BTreeSet<IpAddr> = BTreeSet::from([args.address.ip()]);
         hosts.extend(members.values().map(|member| member.peer.address.ip()));
         let failing_tasks = self.failing_tasks(&etcd);
@@ -158,8 +168,11 @@ impl Doctor {
             clock_jump_ms: clock::is_known()
                 .then(clock::retention_lag_ms)
                 .unwrap_or_default(),
-            versions,
-            machines: listed_count.unwrap_or(hosts.len()),
+            version,
+            machines: match listed_count {
+                Some(count) if args.machines.is_some() => count,
+                _ => hosts.len(),
+            },
             peers,
             dead,
             drained,
@@ -218,24 +231,50 @@ impl Doctor {
             .collect()
     }
 
-    /// The listed machines that gossip has forgotten, or has never heard of.
-    async fn machines_unknown_to_gossip(
-        &self,
-        members: &Members,
-        mut machines: Vec<(String, String)>,
-    ) -> Vec<DeadPeer> {
-        machines.retain(|(name, _)| {
-            *name != self.args.settings.node.name
-                && !members.values().any(|member| member.state.name == *name)
-        });
-        let mut probes = Vec::new();
-        for (name, address) in machines.into_iter().take(PROBED_MAX) {
-            probes.push(async move {
-                let (address, reach) = self.probe_seed(&address).await?;
-                Some(DeadPeer {
+    /// The machines of a managed cluster, or else the stored members; `None` if there is no list.
+    fn listed_nodes(&self) -> Option<Vec<ListedNode>> {
+        if let Some(machines) = &self.args.machines {
+            let listed = machines
+                .peers()
+                .into_iter()
+                .map(|(name, address)| ListedNode {
                     name,
                     address,
                     has_drained: false,
+                });
+            return Some(listed.collect());
+        }
+        let members = self.args.member_list.members()?.into_iter();
+        let listed = members.map(|member| ListedNode {
+            name: member.name,
+            address: member.address.to_string(),
+            has_drained: member.stopped_at_ms.is_some(),
+        });
+        Some(listed.collect())
+    }
+
+    /// The listed nodes that gossip has forgotten, or has never heard of.
+    async fn nodes_unknown_to_gossip(
+        &self,
+        members: &Members,
+        mut listed: Vec<ListedNode>,
+    ) -> Vec<DeadPeer> {
+        listed.retain(|node| {
+            node.name != self.args.settings.node.name
+                && !members
+                    .values()
+                    .any(|member| member.state.name == node.name)
+        });
+        // Nodes that were stopped must not crowd out those that died.
+        listed.sort_by_key(|node| node.has_drained);
+        let mut probes = Vec::new();
+        for node in listed.into_iter().take(PROBED_MAX) {
+            probes.push(async move {
+                let (address, reach) = self.probe_seed(&node.address).await?;
+                Some(DeadPeer {
+                    name: node.name,
+                    address,
+                    has_drained: node.has_drained,
                     accepts_tcp: reach == Reachability::Open,
                 })
             });

@@ -30,7 +30,7 @@ mod workloads;
 
 const BACKGROUND_WORK: &str = "background_work";
 const CALLS: &str = "calls";
-pub(crate) const SCHEDULES: &str = "schedules";
+const SCHEDULES: &str = "schedules";
 pub(crate) const WORKLOADS: &str = "workloads";
 
 /// The checks that each node runs by itself.

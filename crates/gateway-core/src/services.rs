@@ -6,6 +6,7 @@ use std::sync::Arc;
 use alerts::Alerts;
 use background::sources::SqsApi;
 use backups::Backups;
+use cluster::MemberList;
 use doctor::Doctor;
 use monitor::Monitor;
 use volumes::Volumes;
@@ -16,6 +17,8 @@ use crate::machines::Machines;
 pub struct Services {
     /// Reports what the cluster is doing.
     pub monitor: Arc<Monitor>,
+    /// The cluster version, and the members of a cluster that was set up by hand.
+    pub member_list: Arc<MemberList>,
     /// Runs the checks of `hearth doctor`.
     pub doctor: Arc<Doctor>,
     /// Posts findings to alert targets, for as long as the edge serves clients.

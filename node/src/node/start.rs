@@ -12,9 +12,10 @@ use actors::supervisor::RunningControlPlane;
 use background::{Destinations, EventSources, Executions, Scheduler, scheduler, sources};
 use cluster::identity::Identity;
 use cluster::listen::PeerSockets;
+use cluster::membership::list::MemberSource;
 use cluster::peer::client::{self, HttpPeerClient};
 use cluster::peer::server::{self, PeerServer};
-use cluster::{LocalState, Membership, PeerClient};
+use cluster::{LocalState, MemberList, Membership, PeerClient};
 use config::settings::{QueueBackend, Secret};
 use config::{Keyring, Settings};
 use doctor::{Doctor, DoctorArgs};
@@ -193,6 +194,10 @@ impl Startup<'_> {
         let inner_address = ports.inner.address();
         let (vault, secret_check) = self.follow_store(&keyring, heartbeats.clone()).await?;
         let membership = self.join(ports.peer.gossip, peer_address, keyring).await?;
+        let is_store_available = self.store.etcd().is_none() || heartbeats.borrow().is_some();
+        let member_list = self
+            .open_member_list(&membership, is_store_available)
+            .await?;
         let migrator = Migrator {
             store: Arc::clone(&self.store),
             version: member_list.version(),
@@ -252,7 +257,7 @@ impl Startup<'_> {
         let monitor = self.start_monitor(control, &membership, &events);
         let doctor = self.start_doctor(
             control,
-            &membership,
+            (&membership, &member_list),
             &events,
             &monitor,
             certificates.clone(),
@@ -284,8 +289,9 @@ impl Startup<'_> {
             tracing::warn!(%error, "the listening sockets cannot be kept across a restart");
             Vec::new()
         });
-        let backups = self.start_backups(control);
+        let backups = self.start_backups(control, &member_list);
         let services = Services {
+            member_list: Arc::clone(&member_list),
             monitor,
             doctor,
             alerts,
@@ -323,6 +329,7 @@ impl Startup<'_> {
             is_fit_to_serve: true,
             peer_server,
             membership,
+            member_list,
             secret_check,
             stop: self.stop.clone(),
             tracker: self.tracker.clone(),
@@ -413,6 +420,31 @@ impl Startup<'_> {
         let watch = Keyring::watch_secret_file(settings.clone(), keyring, self.stop.clone());
         self.tracker.spawn(watch);
         Ok(Arc::new(membership))
+    }
+
+    /// Follows the cluster version, and checks that this node may join. Stored data must not be migrated before this.
+    async fn open_member_list(
+        &self,
+        membership: &Membership,
+        is_store_available: bool,
+    ) -> Result<Arc<MemberList>, StartError> {
+        let source = match self.agent.clone() {
+            Some(agent) => MemberSource::Machines(Box::new(move || {
+                agent.peers().into_iter().map(|(name, _)| name).collect()
+            })),
+            None if self.store.etcd().is_some() && !self.is_drill => MemberSource::Stored,
+            None => MemberSource::Running,
+        };
+        let store = Arc::clone(&self.store);
+        let list = MemberList::new(self.settings, self.identity, membership, store, source);
+        let list = Arc::new(list);
+        self.spawn(Arc::clone(&list).run());
+        // A node serves from its snapshot while etcd is down. It is checked once etcd responds.
+        if is_store_available && let Some(conflict) = list.wait_at_start().await {
+            self.stop.cancel();
+            return Err(conflict.into());
+        }
+        Ok(list)
     }
 
     /// Starts the accounts, the limits, the providers and then the actors.
@@ -611,7 +643,11 @@ impl Startup<'_> {
         })
     }
 
-    fn start_backups(&self, control: &Control) -> Option<backups::Backups> {
+    fn start_backups(
+        &self,
+        control: &Control,
+        member_list: &MemberList,
+    ) -> Option<backups::Backups> {
         if self.is_drill {
             return None;
         }
@@ -624,6 +660,7 @@ impl Startup<'_> {
             control,
             &self.aws,
             machines,
+            member_list.version(),
         )?;
         if let Some(agent) = &self.agent {
             self.spawn(wire::backups::report_machines(Arc::clone(agent), sender));
@@ -686,7 +723,7 @@ impl Startup<'_> {
     fn start_doctor(
         &self,
         control: &Control,
-        membership: &Membership,
+        (membership, member_list): (&Membership, &Arc<MemberList>),
         events: &Events,
         monitor: &Arc<Monitor>,
         certificates: certificates::Service,
@@ -698,7 +735,7 @@ impl Startup<'_> {
             monitor: Arc::clone(monitor),
             settings: Arc::clone(self.settings),
             node_id: self.identity.node_id().clone(),
-            version: self.base.version.clone(),
+            member_list: Arc::clone(member_list),
             address: membership.advertised(),
             store: Arc::clone(&self.store),
             vault,

@@ -11,7 +11,7 @@ use backups::{Backups, ClusterSource, EncryptionSupport, Machines};
 use config::Settings;
 use machines::Agent;
 use machines::setup::NewestBackup;
-use protocol::{Feature, NodeId};
+use protocol::{ClusterVersion, NodeId};
 use store::Store;
 use tokio::sync::watch;
 use volumes::PasswordFiles;
@@ -30,14 +30,10 @@ pub(crate) fn open(
     control: &Control,
     aws: &AwsClient,
     machines: watch::Receiver<Machines>,
+    version: watch::Receiver<Option<ClusterVersion>>,
 ) -> Option<Backups> {
     let packages = control.catalog.packages()?;
-    let catalog = control.catalog.clone();
-    let is_supported = move || {
-        catalog
-            .require_features([Feature::EncryptedBackups])
-            .is_ok()
-    };
+    let is_supported = move || *version.borrow() >= Some(ClusterVersion::V0_3);
     let secret_file = settings.cluster.secret_file.clone();
     Some(Backups::new(backups::Args {
         store: Arc::clone(store),

@@ -18,7 +18,7 @@ pub struct EncryptionSupport(pub Box<dyn Fn() -> bool + Send + Sync>);
 struct KeyRecord {
     #[serde(flatten)]
     key: EncryptionKey,
-    /// Whether all nodes have supported encryption at some time. An old node that joins later must not turn it off.
+    /// Whether encryption has begun. It then continues even on a node that has not read the cluster version yet.
     is_active: bool,
 }
 

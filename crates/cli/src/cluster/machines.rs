@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use protocol::api::{AdminToken, Cluster, EtcdRole, Machines, VolumeState};
+use reqwest::StatusCode;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +27,7 @@ const NEW_AUTHORITY: &str = "All join tokens were revoked. Give clients the new 
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct RemoveArgs {
-    /// Name of the node, as shown by `hearth cluster machines`
+    /// Name of the node, as shown by `hearth cluster machines` or `hearth doctor`
     node: String,
 
     /// How long to wait for a running node to drain
@@ -82,7 +83,11 @@ pub(super) async fn remove(
 ) -> Result<(), Failure> {
     let api = Api::config(options)?;
     let node = args.node.as_str();
-    let mut before = api.fetch(paths::machines().get()).await?;
+    let listed = api.call(paths::machines().get()).await?;
+    if listed.status == StatusCode::NOT_FOUND {
+        return remove_member(&api, options, args, console).await;
+    }
+    let mut before: Machines = listed.accept()?.json()?;
     if before.is_rotating {
         before = wait_until(&api, |machines| !machines.is_rotating).await?;
     }
@@ -133,6 +138,24 @@ pub(super) async fn remove(
     Ok(after
         .resilience()
         .map_or(Ok(()), |line| console.text(&format!("\n{line}")))?)
+}
+
+/// Removes a node that is not running from a cluster that was set up by hand.
+async fn remove_member(
+    api: &Api,
+    options: &Options,
+    args: &RemoveArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let node = args.node.as_str();
+    api.request(paths::machine(node).delete().force(args.force))
+        .await?;
+    if options.json {
+        return Ok(console.json(&json!({ "node": node }).to_string())?);
+    }
+    Ok(console.text(&format!(
+        "node {node} is removed; it keeps its credentials, and joins again if it is started"
+    ))?)
 }
 
 /// Rotates the cluster secret and CA, and waits for the rotation to finish.

@@ -26,6 +26,27 @@ node-two  silent  127.0.0.1:7401  0          0          0 of 4096 MiB    0.1.0  
 }
 
 #[test]
+fn nodes_behind_the_cluster_version_are_named() {
+    let version = r#"{"version":{"current":"0.2","heldBackBy":["n3","n4"],"shutOut":["n5"]},"#;
+    let body = BODY.replacen('{', version, 1);
+    let outcome = Server::new(&[("200 OK", &[], &body)]).run("cluster");
+    let lines = "
+the cluster version stays at 0.2 until you upgrade or remove n3, n4
+node n5 is shut out, because it is older than the cluster version 0.2
+";
+    assert!(outcome.out.ends_with(lines), "{outcome:?}");
+}
+
+#[test]
+fn node_of_a_manual_cluster_is_removed_without_a_drain() {
+    let unmanaged = r#"{"errors":[{"message":"this cluster does not manage machines"}]}"#;
+    let server = Server::new(&[("404 Not Found", &[], unmanaged), ("202 Accepted", &[], "")]);
+    let outcome = server.run("cluster remove n3");
+    assert!(outcome.out.starts_with("node n3 is removed"), "{outcome:?}");
+    assert_eq!(server.requests()[1].line, "DELETE /v1/cluster/machines/n3");
+}
+
+#[test]
 fn verbose_adds_what_is_warm_where() {
     let outcome = Server::new(&[("200 OK", &[], BODY)]).run("cluster --verbose");
     assert_eq!(outcome.code, 0, "{}", outcome.err);

@@ -37,11 +37,14 @@ pub(super) fn nodes(facts: &Facts<'_>) -> Outcome {
             replace_machine(&peer.name)
         } else {
             // The advice must not depend on this node's seeds, or nodes would report the same dead peer in different findings.
-"set up a replacement node, and update any settings that contain the old address".to_owned()
+            format!(
+                "run `hearth cluster remove {}`, set up a replacement node, and update any settings that contain the old address",
+                peer.name
+            )
         };
         let remedy = format!(
             "on its machine, check `journalctl -u hearth` and run `systemctl start hearth`. If the machine is \
-             permanently lost, {replace}. The node stays listed until cluster.dead_node_grace has passed"
+             permanently lost, {replace}"
         );
         let text = format!("the node at {} {state}", peer.address);
         Problem::new(severity, text, remedy).on(&peer.name).caused_by(Some(&peer.name))
@@ -225,15 +228,23 @@ pub(super) fn settings(facts: &Facts<'_>) -> Outcome {
 }
 
 pub(super) fn versions(facts: &Facts<'_>) -> Outcome {
-    if facts.versions.len() < 2 {
-        return Some(Vec::new());
+    let version = facts.version.as_ref()?;
+    let current = &version.current;
+    let mut problems = Vec::new();
+    for name in &version.shut_out {
+        let text = format!(
+            "the node is older than the cluster version {current}, so the other nodes exchange no calls with it"
+        );
+        let remedy = "upgrade or stop it now, because it still uses the store and can mishandle newer records";
+        problems.push(Problem::new(Error, text, remedy).on(name));
     }
-    let versions: Vec<_> = facts.versions.iter().map(String::as_str).collect();
-    let text = format!(
-        "the nodes run different versions ({}), so new features are unavailable",
-        versions.join(", ")
-    );
-    let remedy =
-        "upgrade the older nodes one at a time; `hearth cluster` shows each node's version";
-    Some(vec![Problem::new(Warning, text, remedy)])
+    if !version.held_back_by.is_empty() {
+        let text = format!(
+            "the cluster version stays at {current} until these nodes are upgraded: {}",
+            version.held_back_by.join(", ")
+        );
+        let remedy = "upgrade them one at a time. If a node will not return, run `hearth cluster remove NAME`";
+        problems.push(Problem::new(Warning, text, remedy));
+    }
+    Some(problems)
 }

@@ -79,7 +79,11 @@ pub(super) fn healthy(settings: &Settings) -> Facts<'_> {
         settings,
         now_ms: NOW_MS,
         clock_jump_ms: 0,
-        versions: BTreeSet::from(["1.0.0".to_owned()]),
+        version: Some(protocol::api::ClusterVersionStatus {
+            current: "0.2".to_owned(),
+            held_back_by: Vec::new(),
+            shut_out: Vec::new(),
+        }),
         machines: 3,
         peers: vec![peer("b"), peer("c")],
         dead: Vec::new(),
@@ -299,7 +303,7 @@ fn dead_nodes_and_closed_ports_are_told_apart() {
     let hand = &by_hand();
     let managed = &managed();
     let dead = |has_drained, accepts_tcp| vec![DeadPeer { name: "d".into(), address: address(), has_drained, accepts_tcp }];
-    check(hand, |f| f.dead = dead(false, false), "error nodes d", "set up a replacement node");
+    check(hand, |f| f.dead = dead(false, false), "error nodes d", "`hearth cluster remove d`, set up a replacement node");
     let report = apply(&Facts { dead: dead(false, false), ..healthy(hand) });
     assert!(!report.findings[0].remedy.contains("cluster.seeds"));
     check(managed, |f| f.dead = dead(false, false), "error nodes d", "hearth cluster remove d");
@@ -587,9 +591,16 @@ fn backup_is_judged_by_its_interval() {
 
 #[test]
 #[rustfmt::skip]
-fn unsafe_settings_and_mixed_versions_are_warnings() {
+fn nodes_behind_the_cluster_version_are_named() {
+    let settings = &by_hand();
+    check(settings, |f| f.version.as_mut().unwrap().held_back_by = vec!["b".into(), "d".into()], "warning versions -", "at 0.2 until these nodes are upgraded: b, d");
+    check(settings, |f| f.version.as_mut().unwrap().shut_out = vec!["d".into()], "error versions d", "older than the cluster version 0.2");
+}
+
+#[test]
+#[rustfmt::skip]
+fn unsafe_settings_are_warnings() {
     let mut settings = by_hand();
-    check(&settings, |f| f.versions.extend(["1.1.0".to_owned()]), "warning versions -", "1.0.0, 1.1.0");
     check(&settings, |f| f.firewall_failure = Some("denied".into()), "warning firewall a", "CAP_NET_ADMIN");
     settings.auth.mode = AuthMode::Required;
     settings.auth.sign_up = SignUp::Open;

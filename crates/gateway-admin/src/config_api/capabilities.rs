@@ -1,10 +1,6 @@
 //! Reports the cluster's platform and features, which clients query before a build.
 
-use std::sync::Arc;
-
-use axum::extract::State;
-use gateway_core::GatewayState;
-use protocol::Feature;
+use cluster::v0_2::FEATURES;
 use protocol::api::Capabilities;
 
 use super::JsonLine;
@@ -17,18 +13,14 @@ use super::JsonLine;
     tag = "config",
     responses((status = 200, description = "The capabilities", body = Capabilities)),
 )]
-pub(super) async fn read(State(shared): State<Arc<GatewayState>>) -> JsonLine<Capabilities> {
+pub(super) async fn read() -> JsonLine<Capabilities> {
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
     };
-    let catalog = shared.catalog();
-    let supported = Feature::ALL
-        .into_iter()
-        .filter(|feature| catalog.require_features([*feature]).is_ok());
     JsonLine(Capabilities {
         platform: Some(format!("linux/{architecture}")),
-        features: supported.map(|feature| feature.name().to_owned()).collect(),
+        features: FEATURES.map(str::to_owned).into(),
     })
 }

@@ -8,6 +8,7 @@ use axum::Extension;
 use axum::extract::State;
 use gateway_core::{Error, GatewayState, PathParams, Query, routes};
 use http::StatusCode;
+use protocol::Failure;
 use protocol::api::{AdminToken, ClusterAuthority, Errors, JoinToken, JoinTokens, Machines};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -70,6 +71,8 @@ async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Machin
 /// Remove a machine and revoke its access.
 ///
 /// Drain a running machine first. Access is revoked once `GET /v1/cluster/machines` no longer reports `isRotating`.
+///
+/// In a cluster that was set up by hand, this removes a stopped or dead node from the list of members, and revokes nothing.
 #[utoipa::path(
     delete,
     operation_id = "remove_machine",
@@ -80,7 +83,7 @@ async fn list(State(shared): State<Arc<GatewayState>>) -> Result<JsonLine<Machin
         (status = 202, description = "The machine is no longer listed"),
         (status = 404, description = "There is no such machine", body = Errors),
         (status = 409, description = "The machine is serving this request, is needed for etcd's quorum, or stores volumes or the last copy \
-         of code; or another removal is in progress", body = Errors),
+         of code; another removal is in progress; or the node of a manual cluster is running", body = Errors),
     ),
 )]
 async fn remove(
@@ -88,19 +91,23 @@ async fn remove(
     PathParams(name): PathParams<String>,
     Query(query): Query<RemoveQuery>,
 ) -> Result<StatusCode, Error> {
-    let machines = machines(&shared)?;
-    let is_other = name != **shared.node.name()
-        && machines
-            .list()
-            .await
-            .machines
-            .iter()
-            .any(|machine| machine.name == name);
+    let member_list = &shared.services()?.member_list;
+    let is_listed = match shared.machines() {
+        Some(machines) => {
+            let listed = machines.list().await.machines;
+            listed.iter().any(|machine| machine.name == name)
+        }
+        None => {
+            let listed = member_list.members().unwrap_or_default();
+            listed.iter().any(|member| member.name == name)
+        }
+    };
+    let is_other = is_listed && name != **shared.node.name();
     if is_other {
         let volumes = volumes_on(&shared, &name).await?.join(", ");
         if !volumes.is_empty() {
             return Err(conflict(format!(
-                "{name} has the volumes {volumes}: move them with `hearth volume move`, or delete them; if the machine is lost, `hearth volume restore --all --node-is-off {name}` also removes it"
+                "{name} has the volumes {volumes}: move them with `hearth volume move`, or delete them; if the machine is lost, run `hearth volume restore --all --node-is-off {name}`"
             )));
         }
     }
@@ -120,7 +127,10 @@ async fn remove(
             )));
         }
     }
-    machines.remove(&name).await?;
+    match shared.machines() {
+        Some(machines) => machines.remove(&name).await?,
+        None => member_list.remove(&name).await.map_err(Failure::from)?,
+    }
     // Otherwise a new machine with the same name would start out drained.
     if let Err(error) = delete_drain_mark(&shared, &name).await {
         tracing::warn!(

@@ -24,7 +24,11 @@ use super::JsonLine;
     responses((status = 200, description = "The cluster", body = Cluster)),
 )]
 pub(super) async fn cluster(State(shared): State<Arc<GatewayState>>) -> JsonLine<api::Cluster> {
-    JsonLine(shared.node.cluster())
+    let services = shared.services.as_ref();
+    JsonLine(api::Cluster {
+        version: services.and_then(|services| services.member_list.status()),
+        ..shared.node.cluster()
+    })
 }
 
 /// List the spaces that have records and that the caller may read.

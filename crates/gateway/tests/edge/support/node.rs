@@ -253,6 +253,7 @@ impl Node for ScriptedNode {
             revision: 7,
             store_staleness_seconds: 0.0,
             nodes: Vec::new(),
+            version: None,
         }
     }
 

@@ -374,10 +374,6 @@ impl Capabilities for Images {
         announced.chain(self.own_capacity.clone()).collect()
     }
 
-    fn nodes_without(&self, feature: protocol::Feature) -> Vec<String> {
-        self.routes.load().nodes_without(feature)
-    }
-
     async fn isolation_gap(&self) -> Option<String> {
         if let Some(missing) = self.missing_isolation().await {
             return Some(format!("this node lacks {missing}"));

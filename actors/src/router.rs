@@ -144,12 +144,6 @@ fn log_peer_change(route: &PeerRoute, change: Change) {
         Change::Left => tracing::info!(peer = %name, "peer left"),
         Change::Lost => tracing::info!(peer = %name, "peer declared dead"),
     }
-    let mut missing = protocol::Feature::supported();
-    missing.retain(|feature| !route.state.features.contains(feature));
-    if matches!(change, Change::Joined | Change::Restarted) && !missing.is_empty() {
-        let missing = missing.join(", ");
-        tracing::warn!(peer = %name, missing, "peer is of an earlier version, and ignores some features: upgrade it");
-    }
 }
 
 impl Incarnation {

@@ -151,7 +151,7 @@ impl Invoker {
             let why = "the method, path or headers of the forwarded call are not valid HTTP";
             return Err(refusal(ErrorCode::InvalidRequest, Component::Peer, why));
         }
-        // An older peer asks for the unversioned record even if it is identical to the version in service.
+        // A peer that has not seen a release yet asks for the unversioned record, even if it equals the live version.
         let space = &invocation.space;
         let id = &invocation.function_id;
         let registry = self.parts.registry.load();

@@ -89,7 +89,7 @@ pub fn takeover(sites: &[Site], needs: &Needs) -> Takeover {
     } else if peers().any(|site| site.starting > 0) {
         // The start may have taken the last of the peer's memory.
         Takeover::Starting
-    } else if peers().any(|site| site.is_eligible() && site.has_room && !site.is_earlier) {
+    } else if peers().any(|site| site.is_eligible() && site.has_room) {
         Takeover::Expected
     } else {
         Takeover::Impossible
@@ -119,9 +119,6 @@ fn min_shares(sites: &[Site], min: u32) -> Vec<u32> {
     };
     let mut order: Vec<_> = (0..sites.len()).filter(|at| counts(&sites[*at])).collect();
     order.sort_unstable_by_key(|at| Reverse(sites[*at].rank));
-    if sites.iter().any(|site| site.is_earlier) {
-        order.truncate(1);
-    }
     let mut zones: HashMap<u64, (usize, Vec<usize>)> = HashMap::new();
     for at in order {
         let position = zones.len();
@@ -188,15 +185,6 @@ impl Cluster<'_> {
         (missing > 0 && here.is_eligible()).then(|| (missing, sum(earlier().map(|_| 1))))
     }
 
-    /// The sites, with older nodes marked as unusable because they do not start instances for peers.
-    fn helpers(&self) -> Vec<Site> {
-        let helper = |site: &Site| Site {
-            can_run: site.can_run && !site.is_earlier,
-            ..*site
-        };
-        self.sites.iter().map(helper).collect()
-    }
-
     /// Higher-ranked nodes use the headroom below `scaling.max` first.
     fn for_min(&self) -> u32 {
         if self.min_shares[0] == 0 {
@@ -221,7 +209,7 @@ impl Cluster<'_> {
         }
         let needed = needed_for_calls(self.sites, self.needs);
         let missing = needed.saturating_sub(self.total());
-        let share = shares(needed, &self.helpers(), self.needs)[0];
+        let share = shares(needed, self.sites, self.needs)[0];
         share.saturating_sub(self.sites[0].present()).min(missing)
     }
 
@@ -254,7 +242,7 @@ impl Cluster<'_> {
         } else {
             sources().count()
         };
-        for at in preferred(&self.helpers(), self.needs) {
+        for at in preferred(self.sites, self.needs) {
             let site = &self.sites[at];
             if site.free_slots > 0 || site.starting > 0 || !site.has_room {
                 continue;

@@ -30,9 +30,6 @@ pub struct Site {
     pub has_problem: bool,
     /// Whether the node is about to drain.
     pub is_leaving: bool,
-    /// Whether the node runs an older Hearth, which starts instances only for its own calls, and all of `scaling.min`
-    /// on the home node.
-    pub is_earlier: bool,
     /// The reserved fraction of the node's memory, from 0 to 1.
     pub memory_load: f64,
     /// The cores available to the node. Always positive.

@@ -92,8 +92,8 @@ impl SiteReader {
     }
 }
 
-/// Describes a peer in enough detail to choose among free slots. Older peers report no CPUs, so `assumed_processors`
-/// applies.
+/// Describes a peer in enough detail to choose among free slots. `assumed_processors` applies until the peer has
+/// measured its CPUs.
 pub(crate) fn slots_of(
     route: &PeerRoute,
     registered: &RegisteredFunction,
@@ -141,7 +141,6 @@ pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &RegisteredFun
         has_room: memory_mb <= load.memory_max_mb && load.instances < load.instances_max,
         has_problem: state.problem.is_some(),
         is_leaving: state.is_leaving,
-        is_earlier: state.processors.total_millis == 0,
         memory_load: ratio(load.memory_used_mb, load.memory_max_mb),
         rank: rank(ranking_key(function, registered.key), &route.peer.id),
         zone: zone_hash(state),

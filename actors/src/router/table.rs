@@ -10,7 +10,7 @@ use cluster::peer::Peer;
 use foldhash::{HashMap, HashSet};
 use parking_lot::{Mutex, RwLock};
 use protocol::time::duration_ms;
-use protocol::{Feature, Generation, InstanceKey, NodeId};
+use protocol::{Generation, InstanceKey, NodeId};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::time::Instant;
 
@@ -135,20 +135,6 @@ impl RouteTable {
             .map(|member| member.state.name.clone())
             .collect();
         names.retain(|name| self.peers.values().all(|route| route.peer.name != *name));
-        names
-    }
-
-    /// Names the other nodes that lack a feature. A dead one counts, since it may be restarting.
-    pub(crate) fn nodes_without(&self, feature: Feature) -> Vec<String> {
-        let alive = self.peers.values().map(|route| (&route.state, ""));
-        let note = " (down; it counts until cluster.dead_node_grace has passed)";
-        let dead = self.dead.iter().map(|member| (&member.state, note));
-        let lacks = |state: &LocalState| state.features.iter().all(|name| name != feature.name());
-        let nodes = alive.chain(dead).filter(|(state, _)| lacks(state));
-        let mut names: Vec<_> = nodes
-            .map(|(state, note)| format!("{}{note}", state.name))
-            .collect();
-        names.sort();
         names
     }
 

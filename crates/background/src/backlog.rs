@@ -265,8 +265,6 @@ impl Emitter {
                 .members(&selection, after.as_deref(), PAGE_LEN)
                 .await?;
             page.members.retain(|member| member.name() < end.as_str());
-            // Newest first, because nodes of an earlier version ignore the hold.
-            page.members.reverse();
             for batch in batches(&page.members) {
                 let cancelling = batch
                     .iter()

@@ -141,11 +141,6 @@ pub(crate) async fn start(
         .filter(|member| !member.is_handed_over())
     {
         member.hand_over(id).await?;
-        // An earlier version stores the workflow first, and the event may have been cancelled since.
-        let is_member = emitter.jobs().groups().has_member(&member.key()).await;
-        if is_member.is_ok_and(|is_member| !is_member) {
-            Box::pin(emitter.stop_workflow(&request.space, id)).await?;
-        }
     }
     let extended = overlap::extend_run(emitter.jobs(), delivery, id).await;
     extended.map_err(|error| Failure {

@@ -140,11 +140,6 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Names the nodes that do not support a feature.
-    fn nodes_without(&self, _feature: protocol::Feature) -> Vec<String> {
-        Vec::new()
-    }
-
     /// Names a live node whose containers lack isolation, and what they lack, unless its operator has accepted that.
     async fn isolation_gap(&self) -> Option<String> {
         None

@@ -20,7 +20,8 @@ use crate::Releases;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredLease {
-    /// Only older Hearth versions read this field.
+    /// Nothing uses this time, but a node of version 0.2 reports a lease without it as damaged.
+    #[serde(default)]
     expires_at_ms: u64,
     /// What its holder is doing.
     #[serde(default, skip_serializing_if = "Option::is_none")]

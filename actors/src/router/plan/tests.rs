@@ -100,14 +100,6 @@ fn saturated_node_gives_up_only_what_evens_the_load() {
 }
 
 #[test]
-fn home_keeps_all_of_min_during_an_upgrade() {
-    let mut sites = with_instances(8.0, &[0, 0, 1]);
-    sites[1].is_earlier = true;
-    let needs = Needs { min: 3, ..NEEDS };
-    assert_eq!([0, 2].map(|at| plan_of(at, &sites, &needs).for_min), [2, 0]);
-}
-
-#[test]
 fn node_with_instances_is_first_to_make_up_for_missing_ones() {
     let sites = with_instances(8.0, &[0, 1]);
     let needs = Needs { min: 2, ..NEEDS };

@@ -1,5 +1,3 @@
-use std::assert_matches;
-
 use cluster::membership::scripted::{member, members};
 
 use super::*;
@@ -172,20 +170,6 @@ async fn peer_change_is_reported_once() {
     );
     let third = next(&second, [peer("n4", 2, true), peer("n5", 1, false)]);
     assert!(names(&third, &second).is_empty());
-}
-
-#[tokio::test]
-async fn nodes_without_a_feature_are_named_while_gossip_remembers_them() {
-    let earlier = |name, is_alive| {
-        let mut member = member(name, &[]);
-        member.state.features.clear();
-        Member { is_alive, ..member }
-    };
-    let mixed = table([member("n2", &[]), earlier("n3", true), earlier("n4", false)]);
-    let names = mixed.nodes_without(Feature::DiskLimit);
-    assert_matches!(&names[..], [n3, n4] if n3 == "n3" && n4.starts_with("n4 (down"), "{names:?}");
-    let upgraded = next(&mixed, [member("n2", &[]), member("n3", &[])]);
-    assert!(upgraded.nodes_without(Feature::DiskLimit).is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -222,7 +222,7 @@ impl DelayTimers {
         let id = timer.id;
         let parked = timer.parked();
         let claimed = executions.change(space, id, Duration::ZERO, |record| {
-            // If an earlier version has started or ended it, the write only removes the parked delivery.
+            // If it has started or ended already, the write only removes the parked delivery.
             record.fencing_token +=
                 u32::from(record.parked_bytes.is_some() && record.is_unstarted());
             record.parked_bytes.map(|_| Vec::new())

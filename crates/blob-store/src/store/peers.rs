@@ -47,12 +47,10 @@ pub(super) enum Query {
     /// Responds with the image's record, or an empty body if the peer has none for this space.
     ReadManifest { space: Space, sha256: Digest },
     /// Responds with `true` if the image exists only in runtimes and the peer can export it, with [`CACHED`] if the
-    /// peer's runtime has it for this architecture, and otherwise with an empty body. Earlier versions send no
-    /// architecture and treat any non-empty response as `true`.
+    /// peer's runtime has it for this architecture, and otherwise with an empty body.
     CanExportImage {
         sha256: Digest,
-        #[serde(default)]
-        architecture: Option<String>,
+        architecture: String,
     },
     /// Responds with the exported image's record, or with an error message.
     ExportImage { sha256: Digest },
@@ -114,7 +112,7 @@ impl Packages {
             } => {
                 if self.can_export(sha256).await {
                     Bytes::from_static(b"true")
-                } else if architecture.as_deref() == Some(ARCH) && self.is_cached(sha256) {
+                } else if architecture == ARCH && self.is_cached(sha256) {
                     Bytes::from_static(CACHED.as_bytes())
                 } else {
                     Bytes::new()

@@ -370,7 +370,7 @@ fn respond(lines: Body, missing_nodes: &[String]) -> Response {
     response
 }
 
-/// Selects the whole lines that pass a filter. It is applied here, as peers of earlier versions would ignore it.
+/// Selects the whole lines that pass a filter.
 fn selected_lines(lines: &[u8], filter: &Filter) -> Bytes {
     let wanted = filter.text.as_deref().map(str::to_ascii_lowercase);
     let wanted = wanted.as_deref();

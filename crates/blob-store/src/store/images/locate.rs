@@ -142,7 +142,7 @@ impl Packages {
     ) -> Result<Option<StoredImage>, Error> {
         let query = Query::CanExportImage {
             sha256,
-            architecture: Some(ARCH.to_owned()),
+            architecture: ARCH.to_owned(),
         };
         let mut answers = self.ask_all(&query);
         let mut holders = Vec::new();

@@ -317,13 +317,12 @@ async fn damaged_layer_leaves_a_pulled_image_to_the_registry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pulled_image_is_not_offered_to_earlier_versions_or_other_architectures() {
+async fn pulled_image_is_not_offered_to_other_architectures() {
     let [node] = nodes(&PackagesSettings::default());
     let _cache = node.pull(Duration::ZERO);
     let sha256 = digest("pulled");
     let own = std::env::consts::ARCH;
     for (fields, expected) in [
-        (json!({"sha256": sha256}), ""),
         (json!({"sha256": sha256, "architecture": "other"}), ""),
         (json!({"sha256": sha256, "architecture": own}), "cached"),
     ] {

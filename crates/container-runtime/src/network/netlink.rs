@@ -37,7 +37,7 @@ const REPLACE: u16 = CHANGE | NLM_F_CREATE | NLM_F_REPLACE;
 /// The sizes of `struct nlmsghdr` and `struct ifinfomsg`.
 const HEADER_BYTES: usize = 16;
 const LINK_HEADER_BYTES: usize = 16;
-/// The kernel's documentation recommends this size. The description of an interface usually takes less than 2 KiB.
+/// The description of an interface usually takes less than 2 KiB.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;
 
 impl Netlink {

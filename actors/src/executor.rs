@@ -456,7 +456,6 @@ impl Incarnation {
                 id,
                 reservation,
             } => self.stop(kind, id, reservation),
-            Action::Kill(kind, id) => self.kill(kind, id),
             Action::Adopt {
                 kind,
                 found,
@@ -508,20 +507,6 @@ impl Incarnation {
             }
             drop(reservation);
             actor.cast(Message::InstanceStopped(id));
-        });
-    }
-
-    fn kill(&self, kind: Kind, id: InstanceId) {
-        let Some(launch) = self.args.launchers.get(kind).cloned() else {
-            return;
-        };
-        self.spawn(async move {
-            match launch.kill_stopping(&id).await {
-                Ok(()) => tracing::info!(instance = %id, "stopping instance killed for its room"),
-                Err(error) => {
-                    tracing::warn!(instance = %id, %error, "stopping instance could not be killed");
-                }
-            }
         });
     }
 

@@ -86,8 +86,6 @@ pub(super) enum Action {
         id: InstanceId,
         reservation: Option<Reservation>,
     },
-    /// Kill a stopping instance, because its capacity is needed.
-    Kill(Kind, InstanceId),
     /// Adopt an instance of an earlier generation.
     Adopt {
         kind: Kind,
@@ -254,8 +252,6 @@ impl State {
         // The stops that began above may already free enough for a waiting command.
         let evictions = self.capacity.evictions_for_one_off(self.inventory(), now);
         actions.extend(self.evict(evictions, None, now));
-        // Evictions shorten stops, which can make a kill due immediately.
-        actions.extend(self.stops.kill_overdue(now));
         // Peers come after the local pools, which thus have the first pick of start permits and memory.
         for key in placement.keys_waiting_on_peers() {
             if let Some(other) = releases::evict_for_peer(self.inventory(), key, placement) {
@@ -1004,7 +1000,7 @@ impl State {
                         self.log_eviction(key, Some(&id), for_key, reason);
                     }
                     actions.extend(self.stop_drained(key, now));
-                    self.stops.shorten(&id, now);
+                    self.stops.await_capacity(&id, now);
                 }
                 Eviction::Drain(key, id, reason) => {
                     if self
@@ -1015,7 +1011,7 @@ impl State {
                         self.log_eviction(key, Some(&id), for_key, reason);
                     }
                     actions.extend(self.stop_drained(key, now));
-                    self.stops.shorten(&id, now);
+                    self.stops.await_capacity(&id, now);
                 }
                 Eviction::DrainNextIdle(key, count, reason) => {
                     if let Some(pool) = self.pools.pool(key) {
@@ -1026,7 +1022,7 @@ impl State {
                         }
                     }
                 }
-                Eviction::ShortenStop(id) => self.stops.shorten(&id, now),
+                Eviction::AwaitStop(id) => self.stops.await_capacity(&id, now),
                 Eviction::CancelStart(id, reason) => {
                     if self.starts.cancel(id) {
                         self.log_eviction(id.key(), None, for_key, reason);

@@ -49,6 +49,7 @@ struct Candidate {
     instance: InstanceStatus,
     /// Expected invocations per second and reserved MiB.
     value: f64,
+    is_slow_to_stop: bool,
 }
 
 impl Capacity {
@@ -276,7 +277,8 @@ impl Capacity {
         })
     }
 
-    /// The evictable instances in eviction order: frozen before running, then least valuable first.
+    /// The evictable instances in eviction order: quick to stop before slow, frozen before running, then least valuable
+    /// first.
     fn candidates(&self, inventory: Inventory<'_>, for_key: InstanceKey) -> Vec<Candidate> {
         let mut candidates = Vec::new();
         let children = Children::of(inventory, self.budget.nested_calls(), for_key);
@@ -317,13 +319,19 @@ impl Capacity {
                     pool: Arc::clone(pool),
                     instance,
                     value,
+                    is_slow_to_stop: inventory.stops.is_slow(function),
                 }
             }));
         }
         candidates.sort_by(|left, right| {
-            let runs = |candidate: &Candidate| !candidate.instance.freeze.is_frozen();
-            runs(left)
-                .cmp(&runs(right))
+            let rank = |candidate: &Candidate| {
+                (
+                    candidate.is_slow_to_stop,
+                    !candidate.instance.freeze.is_frozen(),
+                )
+            };
+            rank(left)
+                .cmp(&rank(right))
                 .then(left.value.total_cmp(&right.value))
                 .then(left.instance.idle_since.cmp(&right.instance.idle_since))
         });

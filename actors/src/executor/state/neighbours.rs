@@ -40,7 +40,7 @@ pub(super) fn evictions(
             && (neighbours.iter())
                 .any(|(_, entry)| entry.function().function_id == held.function_id);
         if is_of_neighbour && lacking != Resources::default() {
-            evictions.push(Eviction::ShortenStop(id.clone()));
+            evictions.push(Eviction::AwaitStop(id.clone()));
             lacking = lacking.minus(held.size);
         }
     }

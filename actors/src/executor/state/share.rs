@@ -46,7 +46,8 @@ pub(super) enum Eviction {
     Drain(InstanceKey, InstanceId, &'static str),
     /// Stop this many instances of a pool for the given reason, whichever finish their calls first.
     DrainNextIdle(InstanceKey, u32, &'static str),
-    ShortenStop(InstanceId),
+    /// Wait for an instance that is already stopping.
+    AwaitStop(InstanceId),
     /// Cancel a slow start for the given reason.
     CancelStart(StartId, &'static str),
 }
@@ -59,6 +60,10 @@ enum Disruption {
     Idle,
     EndsAnyway,
     Busy,
+    /// The holder has a long stop timeout, and is already stopping or draining.
+    StoppingSlowly,
+    /// The holder has a long stop timeout.
+    SlowToStop,
     /// The holder counts towards its space's share, but is never evicted.
     Protected,
 }
@@ -180,9 +185,13 @@ impl<'a> FairShare<'a> {
                 Holder::protected(held.size)
             } else {
                 Holder {
-                    eviction: Some(Eviction::ShortenStop(id.clone())),
+                    eviction: Some(Eviction::AwaitStop(id.clone())),
                     size: held.size,
-                    disruption: Disruption::Stopping,
+                    disruption: if held.is_slow {
+                        Disruption::StoppingSlowly
+                    } else {
+                        Disruption::Stopping
+                    },
                 }
             };
             spaces.entry(&held.space).or_default().push(holder);
@@ -227,9 +236,12 @@ impl<'a> FairShare<'a> {
                 holders.push(Holder::protected(instance_size(entry)));
             }
         }
+        let is_slow = self.inventory.stops.is_slow(entry.function());
         holders.extend(instances.into_iter().map(|instance| Holder {
             size: Resources::of_instance(instance.memory_mb),
             disruption: match (instance.is_open, instance.busy) {
+                (false, _) if is_slow => Disruption::StoppingSlowly,
+                (true, _) if is_slow => Disruption::SlowToStop,
                 (false, _) => Disruption::EndsAnyway,
                 (true, 0) => Disruption::Idle,
                 (true, _) => Disruption::Busy,
@@ -255,8 +267,8 @@ impl<'a> FairShare<'a> {
         holders
     }
 
-    /// Whether a stopping instance keeps its whole stop timeout, because it is flushing its volumes. Its function must
-    /// still claim that much memory, or slow stops could fill the node without counting towards any limit.
+    /// Whether the memory of a stopping instance is kept for its successor, which has volumes. Its function must still
+    /// claim that much memory, or slow stops could fill the node without counting towards any limit.
     fn is_stop_protected(&self, held: &HeldCapacity) -> bool {
         let registry = self.inventory.registry;
         let successor = registry.active_record(&held.space, &held.function_id);

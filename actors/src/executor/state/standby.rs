@@ -153,7 +153,7 @@ impl Standby {
         let mut evictions = Vec::new();
         for (id, held) in inventory.stops.holders() {
             if held.space == function.space && held.function_id == function.function_id {
-                evictions.push(Eviction::ShortenStop(id.clone()));
+                evictions.push(Eviction::AwaitStop(id.clone()));
                 lacking = lacking.minus(held.size);
             }
         }

@@ -1,4 +1,4 @@
-//! Tracks stopping instances: how long to wait for their capacity, and when to kill a slow one.
+//! Tracks stopping instances: whose capacity they hold, and how long to wait for it.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -29,7 +29,6 @@ pub(super) struct Stops {
 
 #[derive(Debug)]
 struct PendingStop {
-    kind: Kind,
     /// `None` if the instance belongs to no known function.
     owner: Option<(Space, StopStage)>,
     since: Instant,
@@ -39,7 +38,6 @@ struct PendingStop {
     held: Option<HeldCapacity>,
     /// Further evictions wait until this time.
     awaited_until: Instant,
-    kill_at: Option<Instant>,
 }
 
 /// The capacity that a stopping instance occupies, and its function.
@@ -48,9 +46,11 @@ pub(super) struct HeldCapacity {
     pub(super) space: Space,
     pub(super) function_id: FunctionId,
     pub(super) size: Resources,
+    /// See [`Stops::is_slow`].
+    pub(super) is_slow: bool,
 }
 
-/// The longest grace period for an instance whose capacity is needed.
+/// The longest grace period that counts as short. Evictions avoid instances that may need more.
 pub(in crate::executor) fn short_grace(settings: &ExecutorSettings) -> Duration {
     settings.stop_grace.max(SHORT_GRACE)
 }
@@ -70,6 +70,11 @@ impl Stops {
 
     pub(super) fn len(&self) -> usize {
         self.pending.len()
+    }
+
+    /// Whether an instance of a function may take longer than [`short_grace`] to stop.
+    pub(super) fn is_slow(&self, function: &Function) -> bool {
+        function.stop_timeout() > Some(self.short_grace)
     }
 
     /// The space and the stage of each stopping instance.
@@ -103,7 +108,6 @@ impl Stops {
         let grace = grace.unwrap_or(self.default_grace);
         let held = function.zip(reservation.as_ref());
         let stop = PendingStop {
-            kind,
             owner: function.map(|function| (function.space.clone(), StopStage::of(function))),
             since: now,
             grace,
@@ -111,6 +115,7 @@ impl Stops {
                 space: function.space.clone(),
                 function_id: function.function_id.clone(),
                 size: Resources::of_instance(reservation.memory_mb()),
+                is_slow: self.is_slow(function),
             }),
             // Do not wait for slow stops, since a series of them would block all eviction.
             awaited_until: if grace > self.short_grace {
@@ -118,7 +123,6 @@ impl Stops {
             } else {
                 now + STOP_TIMEOUT
             },
-            kill_at: None,
         };
         self.pending.insert(id.clone(), stop);
         Action::Stop {
@@ -132,23 +136,18 @@ impl Stops {
         self.pending.remove(id);
     }
 
-    /// Limits an evicted instance's grace period to [`short_grace`], and pauses further evictions meanwhile.
-    pub(super) fn shorten(&mut self, id: &InstanceId, now: Instant) {
-        let grace_max = self.short_grace;
-        if let Some(stop) = self.pending.get_mut(id) {
-            let ends_at = now.max(stop.since + stop.grace.min(grace_max));
+    /// Pauses further evictions while an evicted instance stops. A slow one pauses them only for [`short_grace`], and
+    /// remains a holder, so that a pool can wait for it instead of evicting another slow one.
+    pub(super) fn await_capacity(&mut self, id: &InstanceId, now: Instant) {
+        let Some(stop) = self.pending.get_mut(id) else {
+            return;
+        };
+        if stop.grace > self.short_grace {
+            stop.awaited_until = stop.since + self.short_grace + STOP_TIMEOUT;
+        } else {
             stop.held = None;
-            stop.awaited_until = ends_at + STOP_TIMEOUT;
-            stop.kill_at = (stop.grace > grace_max).then_some(ends_at);
+            stop.awaited_until = now.max(stop.since + stop.grace) + STOP_TIMEOUT;
         }
-    }
-
-    pub(super) fn kill_overdue(&mut self, now: Instant) -> Vec<Action> {
-        let overdue = self.pending.iter_mut().filter_map(|(id, stop)| {
-            stop.kill_at.take_if(|time| *time <= now)?;
-            Some(Action::Kill(stop.kind, id.clone()))
-        });
-        overdue.collect()
     }
 
     pub(super) fn frees_capacity_soon(&self, now: Instant) -> bool {

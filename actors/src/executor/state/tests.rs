@@ -225,14 +225,6 @@ fn stopped(actions: &[Action]) -> Vec<String> {
     stopped.collect()
 }
 
-fn killed(actions: &[Action]) -> Vec<String> {
-    let killed = actions.iter().filter_map(|action| match action {
-        Action::Kill(_, id) => Some(id.to_string()),
-        _ => None,
-    });
-    killed.collect()
-}
-
 fn found(id: &str, record: &RegisteredFunction, generation: Generation) -> FoundInstance {
     FoundInstance {
         id: instance_id(id),

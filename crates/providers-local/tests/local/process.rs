@@ -138,6 +138,22 @@ async fn an_instance_starts_answers_and_stops() {
 }
 
 #[tokio::test]
+async fn instance_that_ignores_the_stop_signal_is_killed() {
+    let process_provider = provider(&outputs());
+    let command = json!([
+        "sh",
+        "-c",
+        "trap '' TERM; exec \"$0\" http",
+        program::build()
+    ]);
+    let function =
+        function(json!({"functionId": "f", "type": "process", "provider": {"command": command}}));
+    let id = process_provider.start(spec(&function)).await.unwrap().id;
+    let ended = tokio::time::timeout(Duration::from_secs(20), process_provider.stop(&id)).await;
+    assert_matches!(ended, Ok(Ok(())));
+}
+
+#[tokio::test]
 async fn kill_ends_a_slow_stop() {
     let process_provider = provider(&outputs());
     let script = "trap '' TERM; exec \"$0\" http";

@@ -59,25 +59,20 @@ async fn instance_that_does_not_stop_does_not_block_eviction() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_stop_of_an_evicted_instance_is_awaited_and_ended_by_force() {
+async fn instance_that_stops_slowly_is_evicted_last_and_is_awaited() {
     let slow = json!({"limits": {"stopTimeoutSeconds": 300}, "scaling": {"idleSeconds": 3600}});
-    let [one, two, wanted] = ["one", "two", "wanted"].map(|id| registered(id, &slow));
-    let mut fixture = StateFixture::with_budget(&[&one, &two, &wanted], 256);
-    fixture.start_instance(&one).await.finish(true);
-    fixture.start_instance(&two).await.finish(true);
-    fixture.wait(&wanted, 1).await;
-    let stop = fixture.check_pool(&wanted, &NOT_HOME);
-    assert_eq!(stopped(&stop).len(), 1);
-    for second in 1..15 {
-        let now = fixture.now + Duration::from_secs(second);
-        let actions = fixture.state.on_sweep(now, &NOT_HOME);
-        assert!(stopped(&actions).is_empty(), "after {second} s");
-        let expected = if second == 10 {
-            stopped(&stop)
-        } else {
-            Vec::new()
-        };
-        assert_eq!(killed(&actions), expected, "after {second} s");
+    for (second, expected) in [(&slow, "started-1"), (&json!({}), "started-2")] {
+        let [one, wanted] = ["one", "wanted"].map(|id| registered(id, &slow));
+        let two = registered("two", second);
+        let mut fixture = StateFixture::with_budget(&[&one, &two, &wanted], 256);
+        fixture.start_instance(&one).await.finish(true);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        fixture.start_instance(&two).await.finish(true);
+        fixture.wait(&wanted, 1).await;
+        let stop = fixture.check_pool(&wanted, &NOT_HOME);
+        assert_eq!(stopped(&stop), [expected]);
+        fixture.now += Duration::from_secs(6);
+        assert!(fixture.check_pool(&wanted, &NOT_HOME).is_empty());
     }
 }
 

@@ -123,28 +123,50 @@ async fn starts_that_hang_delay_only_their_own_space() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_stop_is_ended_by_force_only_in_a_larger_space() {
-    for (instances, expected) in [(3, 1), (1, 0)] {
+async fn evicted_worker_keeps_its_stop_timeout_and_its_memory_goes_to_the_waiting_space() {
+    let workers = ["a", "b", "c"].map(|id| {
         let limits = json!({"stopTimeoutSeconds": 300});
-        let hog = registered("f", &json!({"space": "hog", "limits": limits}));
-        let other = in_space("other", 0);
-        let mut fixture = StateFixture::with_budget(&[&hog, &other], instances * 128);
-        let mut calls = Vec::new();
-        for _ in 0..instances {
-            calls.push(fixture.start_instance(&hog).await);
-        }
-        for call in calls {
-            call.finish(true);
-        }
-        let stops = fixture.set_registry(&[&other]);
-        assert_eq!(stopped(&stops).len() as u64, instances);
-        fixture.wait(&other, 1).await;
-        assert!(fixture.check_pool(&other, &HOME).is_empty());
-        let actions = fixture
-            .state
-            .on_sweep(fixture.now + Duration::from_secs(10), &HOME);
-        assert_eq!(killed(&actions).len(), expected);
+        let scaling = json!({"min": 1});
+        registered(
+            id,
+            &json!({"space": "hog", "limits": limits, "scaling": scaling}),
+        )
+    });
+    let other = in_space("other", 1);
+    let mut all: Vec<_> = workers.iter().collect();
+    let mut fixture = StateFixture::with_budget(&all, 3 * 128);
+    fixture.sweep_and_complete();
+    all.push(&other);
+    let mut stop = fixture.set_registry(&all);
+    for _ in 0..30 {
+        stop.extend(fixture.state.on_sweep(fixture.now, &HOME));
+        fixture.now += Duration::from_secs(10);
     }
+    assert!(matches!(stop[..], [Action::Stop { .. }]), "{stop:?}");
+    fixture.complete(stop);
+    assert_eq!(fixture.open(&other), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn instance_that_stops_quickly_is_displaced_before_a_slow_one() {
+    let [a, quick, b] = [("a", 300), ("quick", 10), ("b", 300)].map(|(id, seconds)| {
+        let limits = json!({"stopTimeoutSeconds": seconds});
+        let scaling = json!({"min": 1});
+        registered(
+            id,
+            &json!({"space": "hog", "limits": limits, "scaling": scaling}),
+        )
+    });
+    let other = in_space("other", 0);
+    let mut fixture = StateFixture::with_budget(&[&a, &quick, &b, &other], 3 * 128);
+    fixture.sweep_and_complete();
+    fixture.wait(&other, 1).await;
+    let stop = fixture.check_pool(&other, &HOME);
+    fixture.complete(stop);
+    assert_eq!(
+        [&a, &quick, &b].map(|record| fixture.open(record)),
+        [1, 0, 1]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -227,16 +249,18 @@ async fn slow_start_of_a_database_is_not_cancelled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn database_keeps_its_stop_timeout_while_its_function_claims_the_memory() {
-    for (new_memory_mb, kills) in [(512, 0), (64, 1)] {
+async fn memory_of_a_stopping_database_is_kept_while_its_function_claims_it() {
+    for (new_memory_mb, is_given_away) in [(512, false), (64, true)] {
         let other = in_space("other", 0);
         let mut fixture = StateFixture::with_budget(&[&database("old", 512), &other], 512);
         fixture.sweep_and_complete();
         let _stopping = fixture.set_registry(&[&database("new", new_memory_mb), &other]);
         fixture.wait(&other, 1).await;
         fixture.check_pool(&other, &HOME);
-        let later = fixture.now + Duration::from_secs(20);
-        let actions = fixture.state.on_sweep(later, &HOME);
-        assert_eq!(killed(&actions).len(), kills, "{new_memory_mb} MiB");
+        assert_eq!(
+            fixture.budget.has_claim(other.key),
+            is_given_away,
+            "{new_memory_mb} MiB"
+        );
     }
 }

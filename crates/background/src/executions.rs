@@ -535,11 +535,16 @@ fn end(execution: &mut Execution, status: Status, now: u64) {
 /// The failure that requeues a delivery after a conflict, so that its next lease rereads the record. It never fails the
 /// execution, which another node may be running.
 pub(crate) fn concurrent_change() -> Failure {
+    overloaded("the execution changed during this attempt")
+}
+
+/// The failure for a write that the store cannot take now, and that is safe to repeat.
+pub(crate) fn overloaded(why: impl Into<String>) -> Failure {
     Failure::new(
         ErrorCode::Overloaded,
         Component::Store,
         Effect::Refused,
-        "the execution changed during this attempt",
+        why,
     )
 }
 

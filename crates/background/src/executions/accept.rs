@@ -101,6 +101,17 @@ pub(super) struct KeyRecord {
     /// SHA-256, in hexadecimal.
     payload: String,
     pub(super) created_at_ms: u64,
+    /// The final status of an execution that a user has deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deleted_as: Option<Status>,
+}
+
+impl KeyRecord {
+    fn encode(&self) -> Bytes {
+        serde_json::to_vec(self)
+            .expect("a key's record can be serialized")
+            .into()
+    }
 }
 
 /// The state of an idempotency key.
@@ -360,7 +371,10 @@ impl Executions {
             // Either the execution was removed with its key, or only its record has expired.
             None => match self.store.get(key).await? {
                 Some(current) if current.revision == entry.revision => {
-                    KeyLookup::Resolved(Accepted::Expired(id))
+                    let deleted = key_record
+                        .deleted_as
+                        .map(|status| Accepted::Known(id, status));
+                    KeyLookup::Resolved(deleted.unwrap_or(Accepted::Expired(id)))
                 }
                 _ => KeyLookup::Removed,
             },
@@ -369,6 +383,22 @@ impl Executions {
                 status => KeyLookup::Resolved(Accepted::Known(id, status)),
             },
         })
+    }
+
+    /// Copies the status of an execution that is about to be deleted into its key, so that a repeated request still learns
+    /// that it has failed.
+    pub(super) async fn keep_status_in_key(&self, record: &Record) -> Result<(), StoreError> {
+        if let Some(key) = &record.key
+            && let Some(entry) = self.store.get(key).await?
+            && let Ok(mut key_record) = entry.decode::<KeyRecord>()
+            && key_record.execution == record.execution.id
+        {
+            key_record.deleted_as = Some(record.execution.status);
+            let unchanged = Some(Precondition::At(entry.revision));
+            // After a conflict, the key has expired or names another execution.
+            store::unless_conflict(self.store.put(key, key_record.encode(), unchanged).await)?;
+        }
+        Ok(())
     }
 
     /// Whether a key is within its window, or its execution has not finished.
@@ -434,14 +464,13 @@ impl Executions {
         let mut transaction = Transaction::default();
         if let Some((key, payload)) = key {
             let key_record = KeyRecord {
+                deleted_as: None,
                 execution: id,
                 payload: payload.clone(),
                 created_at_ms: unix_ms(new.accepted_at),
             };
-            let key_record =
-                serde_json::to_vec(&key_record).expect("a key's record can be serialized");
             transaction.preconditions.push((key.clone(), precondition));
-            let write = Write::Put(key.clone(), Bytes::from(key_record));
+            let write = Write::Put(key.clone(), key_record.encode());
             transaction.writes.push(write);
         }
         (record, transaction)

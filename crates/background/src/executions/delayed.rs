@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use protocol::execution::Status;
-use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure, FunctionId, Space};
+use protocol::{ExecutionId, Failure, FunctionId, Space};
 use queue::Delivery;
 use serde::{Deserialize, Serialize};
 use store::{Error as StoreError, Precondition, Transaction, Write};
@@ -146,13 +146,7 @@ impl Executions {
         let why = format!(
             "space {space} has used its share of the {bytes_max} bytes for delayed executions (executions.delayed_bytes_max); those without a delay are still accepted"
         );
-        Err(Failure::new(
-            ErrorCode::Overloaded,
-            Component::Store,
-            Effect::Refused,
-            why,
-        )
-        .into())
+        Err(super::overloaded(why).into())
     }
 
     /// Stores parts of a delivery before its record. Returns the key of a timer that removes them if this node dies.

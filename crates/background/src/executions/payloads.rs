@@ -15,7 +15,7 @@ use futures_util::future::try_join_all;
 use protocol::destination::Content;
 use protocol::execution::Status;
 use protocol::time::duration_ms;
-use protocol::{Component, Effect, ErrorCode, Execution, ExecutionId, Failure, FunctionId, Space};
+use protocol::{Execution, ExecutionId, FunctionId, Space};
 use serde::{Deserialize, Serialize};
 use store::{
     Entry, Error as StoreError, Precondition, Revision, Transaction, Write, unless_conflict,
@@ -120,13 +120,7 @@ impl Executions {
         }
         let why = "the storage for failed jobs is full (executions.payloads_bytes_max): free it with \
                    `hearth execution retry` or `hearth execution delete`";
-        Err(Failure::new(
-            ErrorCode::Overloaded,
-            Component::Store,
-            Effect::Refused,
-            why,
-        )
-        .into())
+        Err(super::overloaded(why).into())
     }
 
     /// Moves the payload of a job that has failed, or is about to, from its delivery to the store. If there is no
@@ -167,7 +161,7 @@ impl Executions {
         Ok(is_queued)
     }
 
-    /// Deletes a failed or expired job with its payload. Its idempotency key stays.
+    /// Deletes a failed or expired job with its payload. Its idempotency key stays, and remembers the status.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`], [`Error::NotDeletable`] or [`Error::Store`].
@@ -181,6 +175,7 @@ impl Executions {
             let why = format!("its status is {status}, expected failed or expired");
             return Err(Error::NotDeletable { id, why });
         };
+        self.keep_status_in_key(&record).await?;
         let mut writes = vec![
             Write::Delete(execution_key(space, id)),
             Write::Delete(result_key(space, id)),

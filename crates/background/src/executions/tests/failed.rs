@@ -16,6 +16,7 @@ struct FullNode {
     queues: Queues,
     functions: Arc<TestNode>,
     space: Space,
+    options: Options,
 }
 
 impl FullNode {
@@ -33,6 +34,7 @@ impl FullNode {
             queues: Queues::start(&settings, Arc::clone(&functions) as Arc<dyn Node>, None),
             functions,
             space: Space::default_space(),
+            options: Options::default(),
         }
     }
 
@@ -41,6 +43,13 @@ impl FullNode {
     }
 
     async fn submit(&self, function_id: &str) -> Result<ExecutionId, Error> {
+        Ok(self.submit_with_status(function_id).await?.0)
+    }
+
+    async fn submit_with_status(
+        &self,
+        function_id: &str,
+    ) -> Result<(ExecutionId, Option<Status>), Error> {
         let request = Request {
             id: InvocationId::random(),
             space: self.space.clone(),
@@ -56,10 +65,7 @@ impl FullNode {
             is_latest_named: false,
         };
         let jobs = self.queues.emitter.jobs();
-        let options = Options::default();
-        Ok(Box::pin(submit(jobs, request.into(), &options, AGE_MAX))
-            .await?
-            .0)
+        Box::pin(submit(jobs, request.into(), &self.options, AGE_MAX)).await
     }
 
     async fn fail(&self, function_id: &str) -> ExecutionId {
@@ -140,4 +146,17 @@ async fn payloads_beyond_the_share_stay_queued_until_storage_is_freed() {
         assert_eq!(retried.unwrap().already_retried, already_retried);
     }
     assert!(!node.has_payload(failed[3]).await, "the retry has it");
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_of_a_deleted_job_still_reports_its_failure() {
+    let mut node = FullNode::start();
+    node.options.key = Some("order-7".into());
+    let id = node.fail("f").await;
+    node.executions()
+        .delete_failed(&node.space, id)
+        .await
+        .unwrap();
+    let repeated = node.submit_with_status("f").await.unwrap();
+    assert_eq!(repeated, (id, Some(Status::Failed)));
 }

@@ -45,7 +45,7 @@ pub(super) fn body<'a>(
         return (None, false);
     }
     let content_type = request.header("content-type").unwrap_or_default();
-    let essence = crate::media_type::essence(content_type).to_ascii_lowercase();
+    let essence = crate::media_type::essence(&content_type).to_ascii_lowercase();
     let mut parameters = content_type
         .split(';')
         .filter_map(|part| part.split_once('='));

@@ -315,7 +315,7 @@ impl Releases {
         })
     }
 
-    /// Fills in the defaults of each function, including those of servers, workers and scheduled commands. Returns the
+    /// Fills in the defaults of each function, also for servers, workers and scheduled commands. Returns the
     /// functions that have the defaults of cron.
     async fn fill_release_defaults(
         &self,
@@ -597,7 +597,7 @@ impl Releases {
         risks.extend(volumes.replacements);
         warnings.extend(volumes.warnings);
         let weakened = protection::losses(catalog, staged, release).boxed().await?;
-        // The author of a deploy has written its guards, but nobody has reviewed those of a rollback's target.
+        // The author of a deploy has written its guards, but nobody has reviewed the guards in a rollback's target.
         if release.restores.is_some() {
             risks.extend(weakened);
         } else {

@@ -89,7 +89,7 @@ pub(super) fn failed_jobs(facts: &Facts<'_>) -> Outcome {
     let usage = &facts.executions.as_ref()?.failed;
     let problem = (usage.percent >= FAILED_WARNING_PERCENT).then(|| {
         let text = format!(
-            "failed jobs use over {FAILED_WARNING_PERCENT}% of their storage limit{}; at 60%, those of a single function \
+            "failed jobs use over {FAILED_WARNING_PERCENT}% of their storage limit{}; at 60%, a single function's failed jobs \
              stay in the queue, until its new work is rejected",
             largest_space(usage)
         );

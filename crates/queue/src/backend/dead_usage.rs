@@ -182,7 +182,7 @@ impl DeadUsage {
     }
 
     /// Returns `(used, max)` for each limit that applies to a function: its own share and, if it uses more than
-    /// [`GUARANTEED_SHARE`], that of its space and the total.
+    /// [`GUARANTEED_SHARE`], its space's share and the total.
     fn levels(
         &self,
         space: &Space,

@@ -185,7 +185,7 @@ impl HeldDeliveries {
         self.lease_table.admit(deliveries, Some(&self.dead_usage))
     }
 
-    /// Replaces the count of dead letters with that of the stream, plus those that wait to be written.
+    /// Replaces the count of dead letters with the stream's count, plus the ones that wait to be written.
     pub(super) fn set_dead_usage(&mut self, stored: DeadUsage) {
         self.dead_usage = stored;
         for entry in self.dying.values() {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use cluster_tests::node::hearth;
 use cluster_tests::{Node, NodeOptions, Record, Sandbox, until};
+use reqwest::Method;
 use serde_json::json;
 
 /// Adds a node, and restarts it with another secret. Unlike a new node, it keeps running, because it has served the store before.
@@ -124,6 +125,45 @@ async fn light_nodes_without_seeds_find_each_other() {
     let prefix = format!("hearth/{}/peers/", sandbox.id());
     until("all are announced in the wiped etcd", bound, || async {
         sandbox.etcd().get_all(&prefix).await.len() == 3
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn light_dead_node_is_reported_until_it_is_removed() {
+    let sandbox = Sandbox::builder()
+        .env("HEARTH_CLUSTER__DEAD_NODE_GRACE", "3s")
+        .nodes(2)
+        .start()
+        .await;
+    let node = sandbox.node(0);
+    let bound = Duration::from_secs(30);
+    let remove = || {
+        let mut command = hearth();
+        command.args(["--api", &node.config_url(""), "cluster", "remove", "n2"]);
+        command.output().expect("run hearth")
+    };
+    let is_reported = || async {
+        let report = node.config(Method::GET, "/v1/cluster/findings", None).await;
+        let report = report.json();
+        let mut findings = report["findings"].as_array().expect("a list").iter();
+        findings.any(|finding| finding["check"] == "nodes" && finding["node"] == "n2")
+    };
+    let refused = remove();
+    let printed = String::from_utf8_lossy(&refused.stderr);
+    assert!(printed.contains("n2 is running"), "{refused:?}");
+
+    sandbox.node(1).kill9();
+    until("gossip has forgotten n2", bound, || async {
+        node.cluster().await.is_ok_and(|seen| seen.nodes.len() == 1)
+    })
+    .await;
+    assert!(is_reported().await);
+
+    let removed = remove();
+    assert!(removed.status.success(), "{removed:?}");
+    until("the finding has resolved", bound, || async {
+        !is_reported().await
     })
     .await;
 }

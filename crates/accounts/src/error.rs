@@ -176,6 +176,14 @@ pub enum Error {
     /// The user is being deleted.
     #[error("the user is being deleted")]
     Deleting,
+    /// The change would leave no admin, and was not confirmed.
+    #[error(
+        "{0} is the last admin; without one, managing the cluster needs the admin token or `hearth admin recover`"
+    )]
+    LastAdmin(String),
+    /// A record no longer is as the caller has read it.
+    #[error("the settings were changed by another request: try again")]
+    Changed,
     /// A quota is reached.
     #[error("the user already has {max} {what}, the maximum ({setting})")]
     TooMany {
@@ -215,7 +223,9 @@ impl Error {
             Self::Field { .. } => ErrorCode::InvalidRequest,
             Self::Taken { .. } | Self::Conflict | Self::Deleting => ErrorCode::Conflict,
             Self::Oidc(error) => error.code(),
-            Self::ManagedByProvider | Self::RuleExists(_) => ErrorCode::Conflict,
+            Self::ManagedByProvider | Self::RuleExists(_) | Self::LastAdmin(_) | Self::Changed => {
+                ErrorCode::Conflict
+            }
             Self::SignUpClosed
             | Self::PasswordsOff
             | Self::NoGroup { .. }
@@ -256,6 +266,7 @@ impl From<&Error> for Failure {
         let failure = Self::new(error.code(), component, error.effect(), error.to_string());
         match error {
             Error::Throttled { retry_after } => failure.retry_after_ms(duration_ms(*retry_after)),
+            Error::LastAdmin(_) => failure.with_reason(Reason::ConfirmationRequired),
             Error::PasswordsOff => failure.with_reason(Reason::PasswordsDisabled),
             _ => failure,
         }

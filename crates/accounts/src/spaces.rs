@@ -55,7 +55,11 @@ impl Accounts {
         .await
     }
 
-    pub(crate) async fn try_change_space(
+    /// Like [`Self::change_space`], for a change that can fail.
+    ///
+    /// # Errors
+    /// Also the error of `change`.
+    pub async fn try_change_space(
         &self,
         space: &Space,
         change: impl Fn(&mut SpaceSettings) -> Result<(), Error>,

@@ -205,39 +205,67 @@ impl Accounts {
         self.change_user(id, &[], |record| record.role = role).await
     }
 
+    /// Like [`Self::set_role`], but keeps the last admin.
+    ///
+    /// # Errors
+    /// Also [`Error::LastAdmin`].
+    pub async fn set_role_keeping_an_admin(&self, id: &UserId, role: Role) -> Result<User, Error> {
+        self.require_local(id).await?;
+        let changed = self.try_change_user(id, &[], true, |record, _| {
+            record.role = role;
+            Ok(())
+        });
+        changed.await
+    }
+
     /// Whether this user is the only active admin.
     ///
     /// # Errors
     /// [`Error::Store`].
     pub async fn is_last_admin(&self, user: &User) -> Result<bool, Error> {
+        Ok(is_admin(user) && self.other_admin(&user.id).await?.is_none())
+    }
+
+    /// Finds the entry of an active admin other than this user.
+    async fn other_admin(&self, id: &UserId) -> Result<Option<Entry>, Error> {
         const PAGE_LEN: usize = 1000;
-        let is_admin = |user: &User| user.role == Role::Admin && user.state == UserState::Active;
-        if !is_admin(user) {
-            return Ok(false);
-        }
-        let mut after = None;
+        let is_other_admin = |entry: &Entry| {
+            let other = user::id_of(&entry.key).filter(|other| other != id);
+            let found = other.zip(entry.decode::<Record>().ok());
+            found.is_some_and(|(other, record)| is_admin(&record.public(&other)))
+        };
+        let store = &self.inner.store;
+        let mut after = None::<String>;
         loop {
-            let mut page = self.users(after.as_ref(), PAGE_LEN).await?;
-            if page
-                .iter()
-                .any(|other| other.id != user.id && is_admin(other))
-            {
-                return Ok(false);
+            let page = store
+                .list_page(user::PREFIX, after.as_deref(), PAGE_LEN)
+                .await?;
+            after = page.get(PAGE_LEN - 1).map(|last| last.key.clone());
+            let found = page.into_iter().find(is_other_admin);
+            if found.is_some() || after.is_none() {
+                return Ok(found);
             }
-            if page.len() < PAGE_LEN {
-                return Ok(true);
-            }
-            after = page.pop().map(|last| last.id);
         }
     }
 
-    /// Sets the limits of a user.
+    /// Sets the limits of a user, provided that they equal `expected`, if that is given.
     ///
     /// # Errors
-    /// [`Error::NoUser`], [`Error::Deleting`], [`Error::Store`].
-    pub async fn set_limits(&self, id: &UserId, limits: UserLimits) -> Result<User, Error> {
-        self.change_user(id, &[], |record| record.limits = limits)
-            .await
+    /// [`Error::NoUser`], [`Error::Deleting`], [`Error::Changed`], [`Error::Store`].
+    pub async fn set_limits(
+        &self,
+        id: &UserId,
+        limits: UserLimits,
+        expected: Option<UserLimits>,
+    ) -> Result<User, Error> {
+        let changed = self.try_change_user(id, &[], false, |record, _| {
+            if expected.is_some_and(|expected| expected != record.limits) {
+                return Err(Error::Changed);
+            }
+            record.limits = limits;
+            Ok(())
+        });
+        changed.await
     }
 
     /// Reads a user's limits from the replica. Runs on every request, so it must be cheap.
@@ -290,8 +318,19 @@ impl Accounts {
     /// # Errors
     /// [`Error::NoUser`], [`Error::Store`].
     pub async fn begin_delete(&self, id: &UserId) -> Result<User, Error> {
+        self.try_begin_delete(id, false).await
+    }
+
+    /// Like [`Self::begin_delete`], but keeps the last admin if `keeps_an_admin` is set.
+    ///
+    /// # Errors
+    /// Also [`Error::LastAdmin`].
+    pub async fn try_begin_delete(&self, id: &UserId, keeps_an_admin: bool) -> Result<User, Error> {
         let prefixes = [session::prefix_of(id), key::prefix_of(id)];
-        let result = self.change_user(id, &prefixes, |record| record.state = UserState::Deleting);
+        let result = self.try_change_user(id, &prefixes, keeps_an_admin, |record, _| {
+            record.state = UserState::Deleting;
+            Ok(())
+        });
         match result.await {
             Err(Error::Deleting) => self.user(id).await,
             result => result,
@@ -370,6 +409,20 @@ impl Accounts {
         deleted_prefixes: &[String],
         change: impl Fn(&mut Record, &mut Option<UserGroups>),
     ) -> Result<User, Error> {
+        let changed = self.try_change_user(id, deleted_prefixes, false, |record, groups| {
+            change(record, groups);
+            Ok(())
+        });
+        changed.await
+    }
+
+    async fn try_change_user(
+        &self,
+        id: &UserId,
+        deleted_prefixes: &[String],
+        keeps_an_admin: bool,
+        change: impl Fn(&mut Record, &mut Option<UserGroups>) -> Result<(), Error>,
+    ) -> Result<User, Error> {
         retry_on_conflict!("the user", {
             let (entry, mut record) = self.user_record(id).await?;
             if record.state == UserState::Deleting {
@@ -379,7 +432,17 @@ impl Accounts {
                 Some(_) => self.groups_of(id, &entry).await?,
                 None => None,
             };
-            change(&mut record, &mut user_groups);
+            let was_admin = record.role == Role::Admin;
+            change(&mut record, &mut user_groups)?;
+            let user = record.public(id);
+            let mut preconditions = vec![(entry.key.clone(), Precondition::At(entry.revision))];
+            if keeps_an_admin && was_admin && !is_admin(&user) {
+                let Some(other) = self.other_admin(id).await? else {
+                    return Err(Error::LastAdmin(user.email));
+                };
+                // Otherwise two admins could be removed at once, each counting on the other.
+                preconditions.push((other.key, Precondition::At(other.revision)));
+            }
             // A session or key that is created concurrently requires the user's record to be unchanged, so none is missed here.
             let mut writes = vec![Write::Put(
                 entry.key.clone(),
@@ -394,12 +457,16 @@ impl Accounts {
                 writes.extend(listed.map(|entry| Write::Delete(entry.key)));
             }
             let transaction = Transaction {
-                preconditions: vec![(entry.key, Precondition::At(entry.revision))],
+                preconditions,
                 writes,
             };
             if self.commit(transaction).await? {
-                return Ok(record.public(id));
+                return Ok(user);
             }
         })
     }
+}
+
+fn is_admin(user: &User) -> bool {
+    user.role == Role::Admin && user.state == UserState::Active
 }

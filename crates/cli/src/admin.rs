@@ -190,14 +190,14 @@ pub(crate) async fn run(
         }
         AdminCommand::SetLimits(args) => {
             let path = paths::user(&user_id(options, &args.user).await?);
-            let limits = args
+            let call = args
                 .limits
-                .change(options, &path, &[])
+                .change(options, &path, &[], serde_json::Map::new())
                 .await?
                 .ok_or_else(|| {
                     Failure::usage("no limit given: see hearth admin set-limits --help")
                 })?;
-            let response = send(options, path.patch().json(&json!({ "limits": limits }))).await?;
+            let response = send(options, call).await?;
             let limits = shown(&response.json::<Value>()?["limits"]);
             let done = format!("limits of {}: {limits}", args.user);
             confirm(options, &response, &done, console)

@@ -2,10 +2,11 @@
 
 use clap::{Args, Subcommand};
 use protocol::Space;
+use reqwest::header::ETAG;
 use serde_json::{Map, Value, json};
 
 use crate::api::types::SpaceList;
-use crate::api::{Api, ApiPath, paths};
+use crate::api::{Api, ApiPath, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -85,23 +86,30 @@ pub(crate) struct LimitArgs {
 }
 
 impl LimitArgs {
-    /// Builds the request's `limits` field from these options and `more`. The API replaces all limits, so the others are
-    /// read from the record at `path`. Returns `None` if no limit changes.
+    /// Adds `limits` to the `body` of a change, from these options and `more`, and returns the request. The API replaces all
+    /// limits, so the others are read from the record at `path`, which must not change meanwhile. Returns `None` if the body
+    /// stays empty.
     pub(crate) async fn change(
         &self,
         options: &Options,
         path: &ApiPath,
         more: &[(&str, Option<u32>)],
-    ) -> Result<Option<Value>, Failure> {
+        mut body: Map<String, Value>,
+    ) -> Result<Option<Call>, Failure> {
+        let mut call = path.patch();
         let concurrent = ("concurrent", self.concurrent);
         let named = std::iter::once(&concurrent).chain(more);
         let named = Vec::from_iter(named.filter_map(|(name, limit)| Some((*name, (*limit)?))));
         let mut limits = Value::Object(Map::new());
         if !self.no_limits {
             if named.is_empty() && self.rate.is_none() {
-                return Ok(None);
+                return Ok((!body.is_empty()).then(|| call.json(&body)));
             }
-            let current: Value = Api::config(options)?.request(path.get()).await?.json()?;
+            let read = Api::config(options)?.request(path.get()).await?;
+            if let Some(tag) = read.headers.get(ETAG) {
+                call = call.header("if-match", tag);
+            }
+            let current: Value = read.json()?;
             if current["limits"].is_object() {
                 limits = current["limits"].clone();
             }
@@ -114,7 +122,8 @@ impl LimitArgs {
                 limits["rate"][name] = limit.into();
             }
         }
-        Ok(Some(limits))
+        body.insert("limits".to_owned(), limits);
+        Ok(Some(call.json(&body)))
     }
 }
 
@@ -173,9 +182,6 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     let mut body = Map::new();
     let events = args.events.clone().map(Value::from);
     body.extend(events.map(|events| ("events".to_owned(), events)));
-    let path = paths::space(&options.space);
-    let limits = args.limits.change(options, &path, &more).await?;
-    body.extend(limits.map(|limits| ("limits".to_owned(), limits)));
     let lists = [
         ("domains", &args.domains),
         ("memberGroups", &args.member_groups),
@@ -196,12 +202,10 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
             names.filter(|name| !name.is_empty()).collect(),
         );
     }
-    if body.is_empty() {
-        return Err(Failure::usage(
-            "no change given: see hearth space set --help",
-        ));
-    }
-    let call = path.patch().json(&body);
+    let path = paths::space(&options.space);
+    let call = args.limits.change(options, &path, &more, body).await?;
+    let call =
+        call.ok_or_else(|| Failure::usage("no change given: see hearth space set --help"))?;
     let response = Api::config(options)?.request(call).await?;
     if options.json {
         return Ok(console.json(&response.text())?);
@@ -258,6 +262,15 @@ mod tests {
                 server.last_request().body,
                 format!(r#"{{"limits":{expected}}}"#)
             );
+        }
+    }
+
+    #[test]
+    fn limits_are_replaced_only_as_they_were_read() {
+        for line in ["space set --queued 9", "admin set-limits 7 --rate 6"] {
+            let server = Server::new(&[("200 OK", &["etag: \"5\""], "{}")]);
+            assert_eq!(server.run(line).code, 0);
+            assert_eq!(server.last_request().header("if-match"), Some("\"5\""));
         }
     }
 

@@ -146,7 +146,7 @@ async fn delete_all<R: Rules>(catalog: &Catalog, space: &str) -> Result<(), cata
 }
 
 /// Requires that deleting the user destroys no records and leaves an admin.
-pub(crate) async fn require_harmless(shared: &GatewayState, user: &User) -> Result<(), Error> {
+async fn require_harmless(shared: &GatewayState, user: &User) -> Result<(), Error> {
     if user.state == UserState::Deleting {
         return Ok(());
     }
@@ -192,10 +192,18 @@ async fn describe_contents(
     Ok(Some(counts.join(", ")))
 }
 
-/// Revokes all access of a user, and starts to remove its records. Returns its email.
-pub(crate) async fn begin_delete(shared: &Arc<GatewayState>, id: &UserId) -> Result<String, Error> {
+/// Revokes all access of a user, and starts to remove its records. Returns its email. Without a confirmation,
+/// the deletion must be harmless.
+pub(crate) async fn begin_delete(
+    shared: &Arc<GatewayState>,
+    id: &UserId,
+    is_confirmed: bool,
+) -> Result<String, Error> {
     let accounts = shared.accounts()?.clone();
-    let user = accounts.begin_delete(id).await?;
+    if !is_confirmed {
+        require_harmless(shared, &accounts.user(id).await?).await?;
+    }
+    let user = accounts.try_begin_delete(id, !is_confirmed).await?;
     let shared = Arc::clone(shared);
     let tasks = shared.tasks.clone();
     // Spawn a task so that a client disconnect does not cancel the removal. The sweep finishes it after a failure.

@@ -137,7 +137,9 @@ async fn user_keeps_what_the_remaining_groups_grant_and_gains_nothing() {
         let caller = check(&node.accounts, &tokens.token).await.unwrap();
         let created = node.accounts.create_key(&caller, new_key(&[Scope::Read]));
         created.await.unwrap();
-        let limited = node.accounts.set_limits(&stored.id, UserLimits::default());
+        let limited = node
+            .accounts
+            .set_limits(&stored.id, UserLimits::default(), None);
         limited.await.unwrap();
         let (unknown, _) = sign_in(&node, "2", groups).await;
         rewrite(&store, &unknown.id.record_key(), |_| {}).await;

@@ -87,7 +87,7 @@ async fn locked_out_account_becomes_an_admin_who_can_log_in() {
             concurrent: Some(1),
             rate: None,
         };
-        accounts.set_limits(&id, limits).await.unwrap();
+        accounts.set_limits(&id, limits, None).await.unwrap();
         let old = login(accounts, EMAIL).await.token;
         let caller = check(accounts, &old).await.unwrap();
         accounts

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use config::settings::{AuthMode, AuthSettings, Secret, SignUp};
-use store::Store;
+use store::{FaultyStore, Store};
 
 use super::{EMAIL, PASSWORD, check, login, new_key, node, settings, sign_up, store};
 use crate::{Caller, CredentialError, Error, Events, Role, Scope, SpaceSettings};
@@ -115,6 +115,29 @@ async fn offered(store: &Arc<dyn Store>) {
     tokio::time::timeout(Duration::from_secs(5), offered)
         .await
         .unwrap();
+}
+
+#[tokio::test]
+async fn simultaneous_removals_keep_one_admin() {
+    let faulty = Arc::new(FaultyStore::default());
+    let store: Arc<dyn Store> = faulty.clone();
+    let node = node(&store, settings()).await;
+    let accounts = &node.accounts;
+    let first = sign_up(accounts, EMAIL).await.id;
+    let second = sign_up(accounts, "second@example.com").await.id;
+    for id in [&first, &second] {
+        accounts.set_role(id, Role::Admin).await.unwrap();
+    }
+    // Both find the other admin before either change is stored.
+    *faulty.commit_delay.lock() = Duration::from_millis(10);
+    let results = tokio::join!(
+        accounts.set_role_keeping_an_admin(&first, Role::Member),
+        accounts.try_begin_delete(&second, true),
+    );
+    assert_matches!(
+        results,
+        (Ok(_), Err(Error::LastAdmin(_))) | (Err(Error::LastAdmin(_)), Ok(_))
+    );
 }
 
 #[tokio::test]

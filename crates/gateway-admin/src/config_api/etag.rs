@@ -1,6 +1,7 @@
 //! The revisions of records as `ETag`, and the revision that `If-Match` expects.
 
 use std::future::Future;
+use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
@@ -41,6 +42,24 @@ pub(super) async fn expected_revision<R: Rules>(
     expected(fields, current, catalog::Error::changed::<R>(id)).await
 }
 
+/// A tag for settings whose revision is not at hand. It changes with their content.
+pub(super) fn of_content(settings: &impl Serialize) -> Revision {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&serde_json::to_vec(settings).expect("settings have a JSON form"));
+    Revision(hasher.finish())
+}
+
+/// Compares `If-Match` with [`of_content`], and returns whether the request is conditional.
+pub(super) fn check_content(fields: &HeaderMap, settings: &impl Serialize) -> Result<bool, Error> {
+    let Some(revisions) = listed_revisions(fields) else {
+        return Ok(false);
+    };
+    if !revisions.contains(&of_content(settings)) {
+        return Err(accounts::Error::Changed.into());
+    }
+    Ok(true)
+}
+
 /// Parses `If-Match`. If it lists several tags, one must equal the revision that `current` reads. A tag that is not a
 /// revision never matches. Fails with `changed` if nothing matches.
 pub(super) async fn expected(
@@ -48,14 +67,9 @@ pub(super) async fn expected(
     current: impl Future<Output = Result<Revision, catalog::Error>>,
     changed: catalog::Error,
 ) -> Result<Option<Revision>, Error> {
-    let mut tags = Vec::new();
-    for value in fields.get_all(header::IF_MATCH) {
-        tags.extend(value.to_str().unwrap_or("").split(',').map(str::trim));
-    }
-    if tags.is_empty() || tags == ["*"] {
+    let Some(revisions) = listed_revisions(fields) else {
         return Ok(None);
-    }
-    let revisions: Vec<Revision> = tags.into_iter().filter_map(revision).collect();
+    };
     if let [revision] = revisions[..] {
         return Ok(Some(revision));
     }
@@ -65,6 +79,18 @@ pub(super) async fn expected(
     } else {
         Err(changed.into())
     }
+}
+
+/// The revisions in `If-Match`; `None` if it allows any.
+fn listed_revisions(fields: &HeaderMap) -> Option<Vec<Revision>> {
+    let mut tags = Vec::new();
+    for value in fields.get_all(header::IF_MATCH) {
+        tags.extend(value.to_str().unwrap_or("").split(',').map(str::trim));
+    }
+    if tags.is_empty() || tags == ["*"] {
+        return None;
+    }
+    Some(tags.into_iter().filter_map(revision).collect())
 }
 
 fn revision(tag: &str) -> Option<Revision> {

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use accounts::{Events, SpaceSettings};
 use axum::extract::{Request, State};
+use axum::response::Response;
 use gateway_core::{AuditNote, Error, GatewayState, PathParams};
+use protocol::api::Errors;
 use protocol::domain::pattern;
 use protocol::{Space, SpaceLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{JsonLine, read_json};
+use super::{JsonLine, etag, read_json};
 
 const GROUPS_MAX: usize = 100;
 
@@ -53,9 +55,11 @@ pub(super) struct SpaceView {
 pub(super) async fn read(
     State(shared): State<Arc<GatewayState>>,
     PathParams(space): PathParams<Space>,
-) -> Result<JsonLine<SpaceView>, Error> {
-    let settings = shared.accounts()?.space(&space).await?.public();
-    Ok(JsonLine(SpaceView { space, settings }))
+) -> Result<Response, Error> {
+    let settings = shared.accounts()?.space(&space).await?;
+    let tag = etag::of_content(&settings);
+    let settings = settings.public();
+    Ok(etag::tagged(SpaceView { space, settings }, tag))
 }
 
 /// Change the settings of a space.
@@ -64,9 +68,12 @@ pub(super) async fn read(
     path = "/v1/spaces/{space}",
     operation_id = "change_space",
     tag = "config",
-    params(("space" = Space, Path, description = "The space")),
+    params(("space" = Space, Path, description = "The space"), ("if-match" = Option<String>, Header, description = "The `ETag` that the settings must still have")),
     request_body = SpaceChange,
-    responses((status = 200, description = "The new settings", body = SpaceView)),
+    responses(
+        (status = 200, description = "The new settings", body = SpaceView),
+        (status = 412, description = "`if-match` does not match the settings", body = Errors),
+    ),
 )]
 pub(super) async fn change(
     State(shared): State<Arc<GatewayState>>,
@@ -75,6 +82,7 @@ pub(super) async fn change(
     request: Request,
 ) -> Result<JsonLine<SpaceView>, Error> {
     let expected = r#"{"events"?: "open" or "authenticated", "limits"?: {"rate"?: {"perSecond", "burst"?}, "concurrent"?, "functions"?, "queued"?, "volumesMb"?, "protectedMb"?}, "domains"?: [HOST], "memberGroups"?: [GROUP], "viewerGroups"?: [GROUP]}"#;
+    let fields = request.headers().clone();
     let change: SpaceChange = read_json(&shared, request, expected).await?;
     if change.events.is_none()
         && change.limits.is_none()
@@ -113,7 +121,12 @@ pub(super) async fn change(
             .map_err(Error::invalid)?;
     }
     let accounts = shared.accounts()?;
-    let changed = accounts.change_space(&space, |settings| {
+    let before = accounts.space(&space).await?;
+    let is_conditional = etag::check_content(&fields, &before)?;
+    let changed = accounts.try_change_space(&space, |settings| {
+        if is_conditional && *settings != before {
+            return Err(accounts::Error::Changed);
+        }
         settings.events = change.events.unwrap_or(settings.events);
         settings.limits = change.limits.unwrap_or(settings.limits);
         for (list, new) in [
@@ -125,6 +138,7 @@ pub(super) async fn change(
                 list.clone_from(new);
             }
         }
+        Ok(())
     });
     let settings = changed.await?.public();
     Ok(JsonLine(SpaceView { space, settings }))

@@ -14,9 +14,9 @@ use protocol::{Space, UserLimits};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{JsonLine, no_content_response, read_json, removed};
+use super::{JsonLine, etag, no_content_response, read_json, removed};
 use crate::confirmation::Confirmation;
-use crate::deletion::{begin_delete, require_harmless};
+use crate::deletion::begin_delete;
 
 /// The default number of users on a page.
 const PAGE_LEN: usize = 100;
@@ -158,8 +158,9 @@ pub(super) async fn create(
 pub(super) async fn read(
     State(shared): State<Arc<GatewayState>>,
     PathParams(id): PathParams<UserId>,
-) -> Result<JsonLine<User>, Error> {
-    Ok(JsonLine(shared.accounts()?.user(&id).await?))
+) -> Result<Response, Error> {
+    let user = shared.accounts()?.user(&id).await?;
+    Ok(etag::tagged(&user, etag::of_content(&user)))
 }
 
 /// Change the role or the limits of a user, or give it a new password.
@@ -170,12 +171,13 @@ pub(super) async fn read(
     path = "/v1/users/{id}",
     operation_id = "change_user",
     tag = "config",
-    params(("id" = UserId, Path, description = "The user's id"), Confirmation),
+    params(("id" = UserId, Path, description = "The user's id"), Confirmation, ("if-match" = Option<String>, Header, description = "The `ETag` that the user must still have")),
     request_body = UserChange,
     responses(
         (status = 200, description = "The user", body = ChangedUser),
         (status = 404, description = "There is no such user", body = Errors),
         (status = 409, description = "The user is being deleted, or demoting the last admin needs a confirmation", body = Errors),
+        (status = 412, description = "`if-match` does not match the user", body = Errors),
     ),
 )]
 pub(super) async fn change(
@@ -186,21 +188,20 @@ pub(super) async fn change(
     request: Request,
 ) -> Result<JsonLine<ChangedUser>, Error> {
     let expected = r#"{"role"?,"password"?,"keepKeys"?,"limits"?:{"rate"?:{"perSecond","burst"?},"concurrent"?}}"#;
+    let fields = request.headers().clone();
     let change: UserChange = read_json(&shared, request, expected).await?;
     if let Some(limits) = &change.limits {
         limits.check().map_err(Error::invalid)?;
     }
     let accounts = shared.accounts()?;
     let before = note_user(&shared, &note, &id).await?;
+    let is_conditional = etag::check_content(&fields, &before)?;
     note.detail("role", change.role);
     note.detail("previousRole", change.role.map(|_| before.role));
     note.detail("password", change.password.as_ref().map(|_| "reset"));
     note.detail("limits", change.limits);
     if change.role == Some(Role::Member) && !confirm && accounts.is_last_admin(&before).await? {
-        return Err(Error::unconfirmed(format!(
-            "{} is the last admin; without one, managing the cluster needs the admin token or `hearth admin recover`",
-            before.email
-        )));
+        return Err(accounts::Error::LastAdmin(before.email).into());
     }
     let revoked_keys = match &change.password {
         Some(password) => Some(
@@ -212,10 +213,12 @@ pub(super) async fn change(
     };
     note.detail("revokedKeys", revoked_keys.filter(|count| *count > 0));
     if let Some(limits) = change.limits {
-        accounts.set_limits(&id, limits).await?;
+        let expected = is_conditional.then_some(before.limits);
+        accounts.set_limits(&id, limits, expected).await?;
     }
     let user = match change.role {
-        Some(role) => accounts.set_role(&id, role).await?,
+        Some(role) if confirm => accounts.set_role(&id, role).await?,
+        Some(role) => accounts.set_role_keeping_an_admin(&id, role).await?,
         None => accounts.user(&id).await?,
     };
     Ok(JsonLine(ChangedUser { user, revoked_keys }))
@@ -240,11 +243,8 @@ pub(super) async fn delete(
     PathParams(id): PathParams<UserId>,
     Query(Confirmation { confirm }): Query<Confirmation>,
 ) -> Result<Response, Error> {
-    let user = note_user(&shared, &note, &id).await?;
-    if !confirm {
-        require_harmless(&shared, &user).await?;
-    }
-    begin_delete(&shared, &id).await?;
+    note_user(&shared, &note, &id).await?;
+    begin_delete(&shared, &id, confirm).await?;
     Ok(no_content_response())
 }
 

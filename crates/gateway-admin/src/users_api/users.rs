@@ -18,7 +18,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::config_api::read_json;
-use crate::deletion::{begin_delete, require_harmless};
+use crate::deletion::begin_delete;
 
 /// The body that a sign-up and a login expect.
 const CREDENTIALS: &str = r#"{"email","password"}"#;
@@ -248,10 +248,7 @@ async fn delete(
     Query(options): Query<DeleteOptions>,
 ) -> Result<Json<Message>, Error> {
     let id = caller.user_id().ok_or_else(Error::no_account)?;
-    if options.confirm == Some(false) {
-        require_harmless(&shared, &shared.accounts()?.user(id).await?).await?;
-    }
-    let email = begin_delete(&shared, id).await?;
+    let email = begin_delete(&shared, id, options.confirm != Some(false)).await?;
     let message = format!("User email {email} deleted successfully.");
     Ok(Message::new(message))
 }

@@ -137,6 +137,9 @@ impl From<accounts::Error> for Error {
     fn from(error: accounts::Error) -> Self {
         match error {
             accounts::Error::Oidc(error) => error.into(),
+            accounts::Error::Changed => {
+                Self::new(StatusCode::PRECONDITION_FAILED, Failure::from(&error))
+            }
             error => Failure::from(&error).into(),
         }
     }

@@ -64,3 +64,20 @@ async fn removing_the_last_admin_needs_a_confirmation() {
     )
     .await;
 }
+
+#[tokio::test]
+async fn change_of_limits_that_were_read_before_another_change_is_rejected() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let port = scene.sandbox.addresses.config;
+    let token = scene.admin.1.token.expose();
+    let user = format!("/v1/users/{}", scene.member.0.id);
+    for path in ["/v1/spaces/team", &user] {
+        let read = check(port, Call::new("GET", path), token, 200, path).await;
+        let tag = read.header("etag").unwrap();
+        for (concurrent, status) in [(3, 200), (4, 412)] {
+            let body = json!({"limits": {"concurrent": concurrent}}).to_string();
+            let change = Call::new("PATCH", path).header("if-match", tag).body(body);
+            check(port, change, token, status, path).await;
+        }
+    }
+}

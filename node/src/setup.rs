@@ -121,13 +121,7 @@ async fn recover(
     let from = from.map(backup_of_file);
     let Some(location) = from.as_deref().filter(|from| !Path::new(from).is_file()) else {
         if recovery_key_file.is_some() {
-            if options.is_drill {
-                return Err(unchecked_key());
-            }
-            let _ = writeln!(
-                std::io::stderr(),
-                "warning: --recovery-key-file has no effect, because --from is an unencrypted snapshot"
-            );
+            return Err(unchecked_key());
         }
         let snapshot = from.map(|file| RestoreSource {
             snapshot: file.clone().into(),
@@ -250,7 +244,7 @@ async fn verify_volumes(
 /// A successful drill would suggest that the key is correct.
 fn unchecked_key() -> Error {
     Error::invalid(
-        "the drill cannot check --recovery-key-file, because nothing at --from is encrypted",
+        "cannot check --recovery-key-file, because nothing at --from is encrypted",
         "set --from to an encrypted backup, or leave out --recovery-key-file",
     )
 }

@@ -331,6 +331,17 @@ async fn listed_names(machine: &Machine) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn recovery_fails_if_the_shared_etcd_has_lost_its_records() {
+    let etcd = Etcd::temporary().await;
+    let site = Site::loopback();
+    let [machine] = site.machines();
+    machine.init(&["--etcd", &etcd.url()]).await;
+    etcd.etcdctl(&["del", "--prefix", "hearth"]).await;
+    let outcome = machine.set_up("recover", &[]).await;
+    outcome.assert_fails(1, "has no records of this cluster");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn calls_on_shared_etcd_outlast_renewal_rotation_and_removal() {
     let etcd = Etcd::temporary().await;
     let site = Site::loopback().set("machine.certificate_lifetime=10s");

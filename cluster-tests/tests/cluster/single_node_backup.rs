@@ -183,11 +183,15 @@ fn drill_fails_if_it_cannot_check_the_recovery_key() {
     std::fs::write(backup.join("node.tar"), "").unwrap();
     let snapshot = dir.path().join("etcd.db");
     std::fs::write(&snapshot, "").unwrap();
-    for from in [backup, snapshot] {
+    for (from, arguments) in [
+        (&backup, &["--drill", &key][..]),
+        (&snapshot, &["--drill", &key]),
+        (&snapshot, &[&key]),
+    ] {
         let (is_ok, printed) = recover(
             from.to_str().unwrap(),
             &dir.path().join("restored"),
-            &["--drill", &key],
+            arguments,
         );
         assert!(
             !is_ok && printed.contains("cannot check --recovery-key-file"),

@@ -166,8 +166,8 @@ impl Recovery {
             self.draft
                 .take_over(&old.settings, old.roster.is_etcd_shared);
         }
-        if let Some(restored) = restored.as_ref().filter(|_| old.roster.is_etcd_shared) {
-            Box::pin(self.check_shared_etcd(&old, restored)).await?;
+        if old.roster.is_etcd_shared {
+            Box::pin(self.check_shared_etcd(&old, restored.as_ref())).await?;
         }
         let mut machine = Machine::new(&self.draft.settings()?, own_key);
         machine.role = if old.roster.is_etcd_shared {
@@ -274,7 +274,7 @@ impl Recovery {
     async fn check_shared_etcd(
         &self,
         old: &Membership,
-        restored: &RestoreSource,
+        restored: Option<&RestoreSource>,
     ) -> Result<(), Error> {
         let scratch = self.draft.layout.data_dir.join("recovery-files");
         let has_cluster = async {
@@ -296,7 +296,7 @@ impl Recovery {
             format!(
                 "restore it from {} with `etcdutl snapshot restore`, which replaces all its keys, and repeat the command; \
                  decrypt an .age file first, with `age -d -i key.age`",
-                restored.origin
+                restored.map_or("a backup's etcd.db", |restored| restored.origin.as_str())
             ),
         ))
     }
@@ -467,7 +467,7 @@ fn notes(lost: &[&str], is_etcd_shared: bool, restored: Option<&RestoreSource>) 
     if is_etcd_shared {
         notes.push(match restored {
             Some(restored) => format!("No records were restored: the cluster uses the records in the shared etcd. To roll them back, restore that etcd from {}.", restored.origin),
-            None => "The shared etcd was not changed. If it has lost its data, restore it with its own tools before the node starts.".to_owned(),
+            None => "The shared etcd was not changed.".to_owned(),
         });
     } else if let Some(taken_at_ms) = restored.and_then(|restored| restored.taken_at_ms) {
         notes.insert(0, time_note(taken_at_ms));

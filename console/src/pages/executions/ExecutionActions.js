@@ -74,7 +74,7 @@ export function ExecutionActions({ execution, onChanged }) {
       <//>
     `;
   }
-  if (!hasFailed(execution) || !execution.payload || execution.retriedAs) return null;
+  if (!hasFailed(execution) || execution.retriedAs) return null;
   return html`
     <${DialogButton} key="retry" label="Retry" title="Retry this execution" tone="primary" onSubmit=${retry}>
       <p>The job runs again with the same payload, as a new execution. Fix the cause first.</p>

@@ -63,7 +63,7 @@ function Details({ execution, after }) {
     : html`<${Logs} space=${space} path=${spacePath(space, 'functions', functionId)} invocation=${id} />`;
   return html`
     <${Card}><${Facts} facts=${facts} /><//>
-    ${isPayloadMissing && html`<p class="notice warn">This execution cannot be retried, because its payload is not stored.</p>`}
+    ${isPayloadMissing && html`<p class="notice warn">The payload is not stored. You can retry the execution if the queue still has it.</p>`}
     ${workflow?.detailsRemoved && html`<p class="notice warn">The payload, the operations and any large result were deleted to free up storage.</p>`}
     ${payload && html`<${ContentCard} title="Payload" content=${payload} />`}
     ${result && html`<${ContentCard} title="Result" content=${result} />`}

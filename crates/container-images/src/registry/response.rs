@@ -25,7 +25,7 @@ impl RequestError {
         match self {
             Self::Unauthorized => Error::NotFound(self.to_string()),
             Self::Transport(error) if error.is_redirect() || find_forbidden(&error).is_some() => {
-                Error::Forbidden(root_cause(&error).to_string())
+                Error::Forbidden(root_cause(&error))
             }
             Self::Transport(_) => Error::Unavailable(self.to_string()),
             Self::Other(error) => error,

@@ -9,8 +9,23 @@ use reqwest::Method;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_function_that_never_answers_is_a_504() {
-    let answer = crash("hang").await;
+async fn each_way_to_fail_has_its_error_and_the_next_call_succeeds() {
+    let sandbox = Sandbox::processes(2).await;
+
+    for (how, expected) in [
+        ("garbage", "502 malformed_answer;function"),
+        ("status500", "502 function_failed;function"),
+    ] {
+        let answer = crash(&sandbox, how).await;
+        assert_eq!(answer.summary(), expected, "{how}: {answer:?}");
+    }
+
+    crash(&sandbox, "exit").await.assert_died("exit code 1");
+    crash(&sandbox, "abort").await.assert_died("exit code 134");
+    assert_broke_off(&crash(&sandbox, "panic").await);
+    assert_broke_off(&crash(&sandbox, "half").await);
+
+    let answer = crash(&sandbox, "hang").await;
     assert_eq!(
         answer.summary(),
         "504 deadline_exceeded;function",
@@ -21,46 +36,6 @@ async fn a_function_that_never_answers_is_a_504() {
         "it failed before its timeout: {answer:?}"
     );
     assert!(answer.elapsed < Duration::from_secs(10), "{answer:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn function_with_invalid_http_answer_is_502() {
-    let answer = crash("garbage").await;
-    assert_eq!(
-        answer.summary(),
-        "502 malformed_answer;function",
-        "{answer:?}"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_function_that_answers_500_is_a_502() {
-    let answer = crash("status500").await;
-    assert_eq!(
-        answer.summary(),
-        "502 function_failed;function",
-        "{answer:?}"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_function_that_exits_mid_call_is_a_502() {
-    crash("exit").await.assert_died("exit code 1");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_function_that_aborts_mid_call_is_a_502() {
-    crash("abort").await.assert_died("exit code 134");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_function_that_panics_mid_call_is_a_502() {
-    assert_broke_off(&crash("panic").await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn function_that_breaks_off_its_answer_is_502() {
-    assert_broke_off(&crash("half").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,16 +208,15 @@ async fn redirected_event_delivery_becomes_dead_letter() {
     assert_eq!(hook.envelopes().len(), 1, "it was called once");
 }
 
-/// Makes the function fail in this way, and checks that its next call is served.
-async fn crash(how: &str) -> Answer {
-    let sandbox = Sandbox::processes(2).await;
+/// Registers a function named `how`, makes it fail in that way, and checks that its next call is served.
+async fn crash(sandbox: &Sandbox, how: &str) -> Answer {
     // No other failure may become a timeout on a busy machine.
     let timeout_ms = if how == "hang" { 1_000 } else { 20_000 };
-    let record = Record::process("crash", "crash").timeout_ms(timeout_ms);
+    let record = Record::process(how, "crash").timeout_ms(timeout_ms);
     sandbox.register_warm(&record, json!({})).await;
     let node = sandbox.node(0);
-    let answer = node.invoke("crash", json!({ "how": how })).await;
-    let next = node.invoke("crash", json!({})).await;
+    let answer = node.invoke(how, json!({ "how": how })).await;
+    let next = node.invoke(how, json!({})).await;
     assert!(next.is_ok(), "the next call after {how}: {next:?}");
     answer
 }

@@ -11,48 +11,39 @@ use serde_json::{Value, json};
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exit_during_invocation_is_in_logs() {
+async fn exit_timeout_and_memory_limit_of_a_process_are_in_logs() {
     let sandbox = Sandbox::processes(1).await;
-    sandbox.register(&Record::process("crash", "crash")).await;
     let node = sandbox.node(0);
-    check_ended_call(&node, "exit", "the instance ended with exit code 1").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn exit_of_single_run_is_in_logs() {
-    let sandbox = Sandbox::processes(1).await;
     let script = "echo the reason >&2; exit 3";
-    let record = Record::command("crash", ["/bin/sh", "-c", script]).stdio();
-    sandbox.register(&record).await;
-    let node = sandbox.node(0);
-    check_ended_call(&node, "", "the instance ended with exit code 3").await;
-    let lines = lines(&node, "crash").await;
+    for (record, text) in [
+        (
+            Record::process("exit", "crash"),
+            "the instance ended with exit code 1",
+        ),
+        (
+            Record::command("single-run", ["/bin/sh", "-c", script]).stdio(),
+            "the instance ended with exit code 3",
+        ),
+        (
+            Record::process("hang", "crash").timeout_ms(1_000),
+            "the function ran longer than its limit of 1000 ms (limits.timeoutMs) and was stopped; its instance is stopped",
+        ),
+        (
+            Record::process("oom", "crash").memory_mb(64),
+            "the instance ended with exit code 137, resident memory over limits.memoryMb of 64 MiB",
+        ),
+    ] {
+        sandbox.register(&record).await;
+        check_ended_call(&node, record.id(), text).await;
+    }
+    let lines = lines(&node, "single-run").await;
     assert_eq!(lines[0]["text"], "the reason", "its own output comes first");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn timeout_is_in_logs() {
-    let sandbox = Sandbox::processes(1).await;
-    let record = Record::process("crash", "crash").timeout_ms(1_000);
-    sandbox.register(&record).await;
-    let text = "the function ran longer than its limit of 1000 ms (limits.timeoutMs) and was stopped; its instance is stopped";
-    check_ended_call(&sandbox.node(0), "hang", text).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn process_over_memory_limit_is_in_logs() {
-    let sandbox = Sandbox::processes(1).await;
-    let record = Record::process("crash", "crash").memory_mb(64);
-    sandbox.register(&record).await;
-    let text =
-        "the instance ended with exit code 137, resident memory over limits.memoryMb of 64 MiB";
-    check_ended_call(&sandbox.node(0), "oom", text).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_over_memory_limit_is_in_logs() {
     let sandbox = Sandbox::containers(1).await;
-    let record = Record::container("crash", "crash").memory_mb(64);
+    let record = Record::container("oom", "crash").memory_mb(64);
     sandbox.register(&record).await;
     let text = "the instance was killed, out of memory: over limits.memoryMb of 64 MiB";
     check_ended_call(&sandbox.node(0), "oom", text).await;
@@ -135,13 +126,13 @@ async fn regular_end_is_not_in_logs() {
     }
 }
 
-/// Makes a call of the function `crash` fail, and checks that exactly one line of the node says why, for this invocation.
+/// Makes a call of the function named `how` fail in that way, and checks that exactly one line of the node says why, for this invocation.
 async fn check_ended_call(node: &Node, how: &str, text: &str) {
-    let answer = node.invoke("crash", json!({ "how": how })).await;
-    assert!(!answer.is_ok(), "{answer:?}");
-    let notice = only_notice(node, "crash").await;
-    assert_eq!(notice["text"], text);
-    assert_eq!(notice["invocations"], json!([answer.invocation]));
+    let answer = node.invoke(how, json!({ "how": how })).await;
+    assert!(!answer.is_ok(), "{how}: {answer:?}");
+    let notice = only_notice(node, how).await;
+    assert_eq!(notice["text"], text, "{how}");
+    assert_eq!(notice["invocations"], json!([answer.invocation]), "{how}");
     assert_ne!(notice["instance"], "", "{notice}");
 }
 

@@ -316,7 +316,7 @@ impl Outcome {
 
     /// A summary in Markdown, which names the promises that were not checked, and has all details if one was broken.
     pub fn markdown(&self) -> impl fmt::Display {
-        fmt::from_fn(|f| {
+        fmt::from_fn(move |f| {
             let (skipped, checked): (Vec<_>, Vec<_>) = checks::PROMISES
                 .into_iter()
                 .partition(|(check, _)| self.skipped.contains(check));

@@ -55,6 +55,7 @@ pub(super) fn calls(text: &str, record: &mut StringRecord) -> Result<Trace, Box<
             );
         }
         let func = row.func.ok_or("func is empty, expected a name")?;
+        (func != "Total").ok_or("it looks like a row of totals; remove it")?;
         let name = (row.app.map(str::to_owned), func.to_owned());
         let function = *functions.entry(name).or_insert(trace.memory_mb.len());
         if function == trace.memory_mb.len() {
@@ -75,9 +76,12 @@ pub(super) fn calls(text: &str, record: &mut StringRecord) -> Result<Trace, Box<
     Ok(trace)
 }
 
-/// Rejects `1.79832E+09` too, because spreadsheets round timestamps to that form.
+/// Rejects `1.79832E+09` too, because a spreadsheet has rounded away its last digits.
 fn number(name: &str, text: &str, min: f64, max: f64) -> Result<f64, String> {
-    let number = text.parse().ok().filter(|_| !text.contains("E+"));
+    let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or_default();
+    let places = digits.len().saturating_sub("1.".len());
+    let is_rounded = exponent.parse::<usize>().is_ok_and(|n| places < n);
+    let number = text.parse().ok().filter(|_| !is_rounded);
     number.filter(|n| (min..=max).contains(n)).ok_or_else(|| {
         format!("{name} is {text:?}, expected a number from {min} to {max}, written as in 1234.5")
     })

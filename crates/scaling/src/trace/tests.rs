@@ -25,7 +25,7 @@ fn calls_are_read_in_order_of_their_begin() {
     for other in [
         "Duration;FUNC;APP;end_timestamp\r\n4.5;f;b;9.5\r\n1;f;a;8\r\n1;f;b;20",
         "\nEnd Timestamp,duration,app,func\r 9.5 ,4.5,b,f\r  \r8,1,a,f\r,,,\r20,1,b,f\r",
-        "func,end_timestamp,duration,memory_mb,app\n\"f\",9.5,45E-01,128.0,b\nf,8,1,,a\nf,20,1,128,b",
+        "func,end_timestamp,duration,memory_mb,app\n\"f\",9.5,45E-01,128.0,b\nf,8,1,,a\nf,2.0E+01,1,128,b",
     ] {
         assert_eq!(Trace::parse(other), Ok(trace.clone()), "{other}");
     }
@@ -53,6 +53,7 @@ fn invalid_row_is_named_with_its_line() {
     for (row, expected) in [
         ("f;1", "it has 2 columns, expected 4"),
         (";1;1;1", "func is empty"),
+        ("Total;1;1;1", "it looks like a row of totals"),
         ("f;1;-1;1", "duration is \"-1\""),
         ("f;NaN;1;1", "end_timestamp is \"NaN\""),
         ("g;1;1;0", "memory_mb is \"0\""),

@@ -148,8 +148,8 @@ pub struct Options {
     #[arg(long, short, global = true, help_heading = HEADING, value_enum, value_name = "FORMAT")]
     pub(crate) output: Option<OutputFormat>,
 
-    /// Space to use; your personal space is `u-ID`, with the ID from `hearth user me` [default: `default`, or your
-    /// personal space if your login cannot access `default`]
+    /// Space to use; your personal space is `u-ID`, with the ID from `hearth user me` [default: the `space` in hearth.toml;
+    /// otherwise `default`, or your personal space if your login cannot access `default`]
     #[arg(
         long = "space",
         global = true,

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
 /// Our crates from left to right: each may depend on those in earlier groups, but not on those in its own.
 const GROUPS: &[&[&str]] = &[
-    &["boxed-async"],
+    &["boxed-async", "xchacha"],
     &["protocol", "sigv4", "http-client", "test-servers"],
     &["support"],
     &["config", "http1"],

@@ -9,8 +9,7 @@
 
 use std::fmt;
 
-use chacha20poly1305::aead::{Aead, AeadInOut, KeyInit, Payload};
-use chacha20poly1305::{XChaCha20Poly1305, XNonce};
+use xchacha::Cipher;
 
 use crate::v0_2::FIRST_COUNTER;
 
@@ -95,7 +94,7 @@ pub(super) enum OpenError {
 /// The cluster's keys, and this incarnation's session and counter.
 pub(super) struct Seal {
     /// The first one seals, all of them open. Never empty.
-    ciphers: Vec<XChaCha20Poly1305>,
+    ciphers: Vec<Cipher>,
     /// The additional authenticated data: version and cluster id.
     aad: Vec<u8>,
     session: Session,
@@ -136,18 +135,16 @@ impl Seal {
         self.counter = counter
             .checked_add(1)
             .expect("no process sends 2^63 datagrams");
-        let mut inner = Vec::with_capacity(INNER_BYTES + payload.len() + TAG_BYTES);
+        let mut inner = Vec::with_capacity(INNER_BYTES + payload.len());
         inner.push(kind.code());
         inner.extend_from_slice(&to.0);
         inner.extend_from_slice(payload);
-        self.ciphers[0]
-            .encrypt_in_place(&nonce(self.session, counter), &self.aad, &mut inner)
-            .expect("a datagram is far shorter than the cipher's limit");
-        let mut datagram = Vec::with_capacity(HEADER_BYTES + inner.len());
+        let sealed = self.ciphers[0].encrypt(&nonce(self.session, counter), &self.aad, &inner);
+        let mut datagram = Vec::with_capacity(HEADER_BYTES + sealed.len());
         datagram.push(VERSION);
         datagram.extend_from_slice(&self.session.0);
         datagram.extend_from_slice(&counter.to_be_bytes());
-        datagram.extend_from_slice(&inner);
+        datagram.extend_from_slice(&sealed);
         (counter, datagram)
     }
 
@@ -168,14 +165,10 @@ impl Seal {
         counter.copy_from_slice(&header[1 + SESSION_BYTES..]);
         let counter = u64::from_be_bytes(counter);
         let nonce = nonce(from, counter);
-        let payload = || Payload {
-            msg: sealed,
-            aad: &self.aad,
-        };
         let inner = self
             .ciphers
             .iter()
-            .find_map(|cipher| cipher.decrypt(&nonce, payload()).ok())
+            .find_map(|cipher| cipher.decrypt(&nonce, &self.aad, sealed))
             .ok_or(OpenError::Key)?;
         let (inner_header, payload) = inner
             .split_first_chunk::<INNER_BYTES>()
@@ -202,18 +195,16 @@ impl fmt::Debug for Seal {
     }
 }
 
-fn ciphers(keys: &[[u8; 32]]) -> Vec<XChaCha20Poly1305> {
+fn ciphers(keys: &[[u8; 32]]) -> Vec<Cipher> {
     assert!(!keys.is_empty(), "a keyring has at least one secret");
-    keys.iter()
-        .map(|key| XChaCha20Poly1305::new(key.into()))
-        .collect()
+    keys.iter().map(Cipher::new).collect()
 }
 
-fn nonce(session: Session, counter: u64) -> XNonce {
+fn nonce(session: Session, counter: u64) -> [u8; 24] {
     let mut nonce = [0; 24];
     nonce[..SESSION_BYTES].copy_from_slice(&session.0);
     nonce[SESSION_BYTES..].copy_from_slice(&counter.to_be_bytes());
-    nonce.into()
+    nonce
 }
 
 #[cfg(test)]

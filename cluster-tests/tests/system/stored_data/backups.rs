@@ -9,7 +9,7 @@ use cluster_tests::Sandbox;
 use cluster_tests::node::hearth;
 use cluster_tests::stored_data::{Backend, Fixture, Release, backups_dir, data_dir, machine_dir};
 
-use super::{RestoredCluster, volumes};
+use super::{RestoredCluster, migrations, volumes};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_with_applications_is_restored() {
@@ -57,7 +57,8 @@ async fn check_backup(release: Release, backend: Backend) {
     let node = fixture.start_current_node(&restored.cluster, None).await;
     restored.check(&fixture.expected(), &node).await;
     if fixture.has(Release::DomainOptions) {
-        volumes::deleted_file_is_restored(&restored.cluster, "archive", "inherited").await;
+        volumes::delete_and_restore(&restored.cluster, "archive", "inherited").await;
+        migrations::archive_runs_isolated(&restored.cluster, "one").await;
     } else if fixture.has(Release::SharedVolumes) {
         volumes::deleted_file_is_restored(&restored.cluster, "uploads", "shared").await;
     } else if fixture.has(Release::Volumes) {

@@ -113,7 +113,9 @@ pub(super) async fn records_are_safe(node: &Node) {
             .await
             .into_iter();
         unsafe_records.extend(rules.filter(|rule| rule["triggers"][0] != "push"));
-        unsafe_records.is_empty().ok_or(unsafe_records)
+        unsafe_records
+            .is_empty()
+            .ok_or(Value::Array(unsafe_records))
     })
     .await;
 }
@@ -136,7 +138,8 @@ pub(super) async fn inherited_volume_survives_a_rollback(cluster: &Sandbox) {
     archive_runs_isolated(cluster, "one").await;
 }
 
-async fn archive_runs_isolated(cluster: &Sandbox, release: &str) {
+/// Checks that a release of `archive` has a user namespace and its file, and sends no debug headers.
+pub(super) async fn archive_runs_isolated(cluster: &Sandbox, release: &str) {
     let node = cluster.node(0);
     let script =
         format!("read _ root _ </proc/self/uid_map && echo $RELEASE $((root > 0)) && {READ}");

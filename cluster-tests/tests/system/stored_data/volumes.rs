@@ -23,19 +23,21 @@ pub(super) async fn volume_is_still_shared(cluster: &Sandbox) {
     );
 }
 
-/// Deletes a volume's file through a function that mounts it, and restores the old node's backup.
+/// Checks that a worker has its file again after [`delete_and_restore`].
 pub(super) async fn deleted_file_is_restored(cluster: &Sandbox, function: &str, volume: &str) {
-    shell(cluster, function, "/busybox rm -f /data/file").await;
-    let restored = run_hearth(
-        cluster,
-        &["volume", "restore", volume, "--from", BACKUP_DESTINATION],
-    )
-    .await;
-    restored.expect("restore the volume");
+    delete_and_restore(cluster, function, volume).await;
     assert_eq!(
         shell(cluster, function, READ).await,
         format!("{volume}\n123:456\n")
     );
+}
+
+/// Deletes a volume's file through a function that mounts it, and restores the old node's backup.
+pub(super) async fn delete_and_restore(cluster: &Sandbox, function: &str, volume: &str) {
+    shell(cluster, function, "/busybox rm -f /data/file").await;
+    let words = ["volume", "restore", volume, "--from", BACKUP_DESTINATION];
+    let restored = run_hearth(cluster, &words).await;
+    restored.expect("restore the volume");
 }
 
 /// Runs a script in a function's instance, as soon as it has one, and returns the output.

@@ -4,10 +4,6 @@ use crate::testing::{Server, check_ok, parse, run_against};
 
 const CREATED: &str = r#"{"space":"default","functionId":"hello","type":"container","provider":{"image":"hello:latest","digest":"sha256:00ff"}}"#;
 
-fn refused(body: &str) -> Server {
-    Server::new(&[("400 Bad Request", &[], body)])
-}
-
 /// Registers with the options and compares the record that was sent.
 #[track_caller]
 fn check_record(options: &str, expected: Value) {

@@ -137,7 +137,6 @@ impl Action {
             Self::Adopt { found, .. } => found.id.as_str(),
             Self::Start { .. }
             | Self::Forget { .. }
-            | Self::Kill(..)
             | Self::Freezer { .. }
             | Self::CheckHealth(..) => "",
         }

@@ -26,15 +26,9 @@ async fn migration_of_etcd_survives_a_kill_after_each_commit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeat_migration_of_older_etcd_survives_a_kill_after_each_commit() {
-    let prefixes = [
-        "releases",
-        "applications",
-        "domains",
-        "subscriptions",
-        "functions",
-        "versions",
-    ];
+    let prefixes = ["applications", "domains", "functions", "versions"];
     check_kills_with_etcd(Release::Applications, &prefixes).await;
+    check_kills_with_etcd(Release::Packages, &["subscriptions", "functions"]).await;
 }
 
 /// The embedded store cannot be held at a commit, so this test races the node, and needs an idle machine.

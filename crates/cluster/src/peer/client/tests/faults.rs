@@ -410,7 +410,7 @@ async fn output_that_never_begins_times_out() {
     let space = Space::default_space();
     let id = "hello".parse().unwrap();
     let output = pair.client.logs(&far, &space, &id, true).await;
-    assert_matches!(output, Err(Error::Deadline { .. }));
+    assert_matches!(output.err(), Some(Error::Deadline { .. }));
 }
 
 #[tokio::test(start_paused = true)]

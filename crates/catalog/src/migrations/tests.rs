@@ -258,8 +258,8 @@ fn placeholder_is_removed_only_if_all_restrictions_are_met() {
     #[rustfmt::skip]
     let cases = [
         (with_password(), Value::Null),
-        (json!({"jwt": placeholder, "effectiveJwt": jwt, "requires": ["jwt.claims"]}), jwt.clone()),
-        (json!({"jwt": placeholder}), placeholder.clone()),
+        (json!({"jwt": placeholder, "effectiveJwt": jwt, "requires": ["jwt.claims"]}), jwt),
+        (json!({"jwt": placeholder}), placeholder),
     ];
     for (fields, expected) in cases {
         let record = migrated_record("domains/default/a.example", domain(&fields));

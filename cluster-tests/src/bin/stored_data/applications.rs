@@ -86,7 +86,9 @@ pub(crate) fn write_file(content: &str) -> Value {
 pub(crate) async fn deploy(writer: &FixtureWriter, application: &str, spec: Value) {
     let application = format!("/v1/spaces/default/applications/{application}");
     let releases = format!("{application}/releases");
-    let plan = writer.config(Method::POST, &releases, spec).await;
+    // A node cannot check the missing image of an imported function for a `VOLUME`, so it asks before it adopts one.
+    let confirmed = format!("{releases}?confirm=true");
+    let plan = writer.config(Method::POST, &confirmed, spec).await;
     let path = format!("{releases}/{}", plan.json()["release"]["number"]);
     let release = writer
         .wait_for(&path, |release| release["status"] != "checking")

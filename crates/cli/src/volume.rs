@@ -284,14 +284,15 @@ mod tests {
 
     #[test]
     fn restore_prints_the_age_of_each_backup_before_it_acts() {
-        let volume = |name: &str, backup| {
+        let volume = |name: &str, other: &str, backup| {
             json!({"space": "default", "name": name, "functionId": "db", "node": "n2", "state": "away", "sizeMb": 1,
-                "lastBackup": backup, "backupsServed": 0, "problems": []})
+                "groupedWith": [other], "lastBackup": backup, "backupsServed": 0, "problems": []})
         };
         let backup = json!({"number": 1, "takenAt": support::clock::local_ms() - 5 * 3_600_000, "bytes": 1, "pauseMs": 1,
             "isManual": false, "repository": "r", "snapshot": "s"});
         let list =
-            json!({"volumes": [volume("data", backup), volume("log", json!(null))]}).to_string();
+            json!({"volumes": [volume("data", "log", backup), volume("log", "data", json!(null))]})
+                .to_string();
         for line in [
             "volume restore data",
             "volume restore --all --node-is-off n2",

@@ -221,8 +221,11 @@ fn concurrent_change_is_not_overwritten() {
 #[test]
 fn unchanged_function_keeps_its_instances() {
     let same = r#"{"space":"default","functionId":"greet","type":"container","provider":{"image":"hearth/greet:0123456789ab","digest":"sha256:1"},"metadata":{"madeBy":"hearth up"}}"#;
+    let mut stored = protocol::Function::parse("default", None, same.as_bytes()).unwrap();
+    stored.apply_defaults(None);
+    let stored = serde_json::to_string(&stored).unwrap();
     let server = Server::new(&[
-        ("200 OK", &["etag: \"41\""], same),
+        ("200 OK", &["etag: \"41\""], stored.as_str()),
         super::ANY_PLATFORM,
         UPDATED,
         ANSWERED,

@@ -82,6 +82,7 @@ const BESIDE: &[(&str, &[&str])] = &[
             "protocol",
             "support",
             "config",
+            "http-client",
             "vault",
             "container-images",
             "blob-store",

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 use store::Store;
+use tokio::time::timeout;
 
-use super::cluster::{Cluster, NODE_MEMORY_MB};
+use super::cluster::{Cluster, NODE_MEMORY_MB, TIMEOUT};
 
 const KEY: &str = "functions/default/old";
 const MARKER_KEY: &str = "migrations";
@@ -53,11 +54,15 @@ async fn joining_node_replaces_the_instances_of_its_peers_without_a_gap() {
     cluster.instances.take_lifetimes();
 
     cluster.start_node(2).await;
-    support::testing::until("the old instance has stopped", || old.exit.is_cancelled()).await;
+    let stopped = timeout(TIMEOUT, old.exit.cancelled()).await;
+    stopped.expect("the old instance stops");
     cluster.instances.settle().await.unwrap();
     assert_migrated(&cluster).await;
     let lifetimes = cluster.instances.take_lifetimes();
     let timeline = cluster.instances.timeline();
     assert!(lifetimes.had_overlap && !lifetimes.had_gap, "{timeline}");
+    // Otherwise the nodes would wait for each other to take over the instance.
+    cluster.records().delete(KEY, None).await.unwrap();
+    cluster.instances.wait_until_empty().await.unwrap();
     cluster.stop().await;
 }

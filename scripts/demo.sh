@@ -183,7 +183,7 @@ announce() {
   cat <<'TEXT'
 The demo installs what is missing of these packages: gcc, protobuf-compiler, etcd-server, curl, iptables and iproute2.
 It starts no service. Without root or sudo, it unpacks protoc, etcd and curl into target/tools instead.
-It then builds a small node, without plugins and cloud providers: about 10 minutes on two cores, and 2.0 GB in target/.
+It then builds a small node, without plugins and cloud providers: about 11 minutes on two cores, and 2.0 GB in target/.
 The demo itself runs for 10 seconds.
 TEXT
 }

@@ -235,12 +235,14 @@ mod tests {
     #[test]
     fn node_is_drained_only_after_all_of_its_used_volumes_have_moved() {
         let volume = |name: &str, function: Option<&str>, node: &str| json!({"space": "shop", "name": name, "functionId": function, "node": node, "state": "mounted", "sizeMb": 16, "backupsServed": 0, "problems": []});
-        let volumes = [
+        let mut volumes = [
             volume("data", Some("db"), "n2"),
             volume("log", Some("db"), "n2"),
             volume("old", None, "n2"),
             volume("files", Some("web"), "n3"),
         ];
+        volumes[0]["groupedWith"] = json!(["log"]);
+        volumes[1]["groupedWith"] = json!(["data"]);
         let volumes = json!({"volumes": volumes}).to_string();
         let empty = cluster("drained", &json!({"revision": 9}));
         for (error, code, last) in [

@@ -241,6 +241,8 @@ impl MemberList {
             None => self.check_first_start(Vec::from_iter(remembered)).await?,
         };
         let mut outdated_since = None;
+        // Nodes that cannot hear each other may undo each other's writes, so each node pauses between its own.
+        let mut may_write_at = Instant::now();
         loop {
             let next = self.next_record(entry.as_ref(), &first)?;
             outdated_since = next
@@ -248,9 +250,12 @@ impl MemberList {
                 .then(|| outdated_since.unwrap_or_else(Instant::now));
             if let Some((next, since)) = next.zip(outdated_since)
                 && (entry.is_none() || since.elapsed() >= self.write_delay())
-                && let Err(error) = self.replace(entry.as_ref(), &next).await
+                && Instant::now() >= may_write_at
             {
-                tracing::debug!(%error, "writing the list of members failed; retrying");
+                may_write_at = Instant::now() + CHECK_INTERVAL;
+                if let Err(error) = self.replace(entry.as_ref(), &next).await {
+                    tracing::debug!(%error, "writing the list of members failed; retrying");
+                }
             }
             if let Ok(events) = timeout(CHECK_INTERVAL, follower.next()).await {
                 entry = events.into_iter().fold(entry, apply);

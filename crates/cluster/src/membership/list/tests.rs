@@ -204,3 +204,15 @@ async fn node_stops_when_the_cluster_version_passes_it() {
     assert_eq!(running.refusal(), expected);
     assert_eq!(fixture.start().wait_at_start().await, expected);
 }
+
+#[tokio::test(start_paused = true)]
+async fn write_that_is_undone_is_repeated_only_after_a_pause() {
+    let mut fixture = Fixture::new();
+    fixture.start_admitted().await;
+    fixture.put(KEY, r#"{"version":3}"#).await;
+    sleep(CHECK_INTERVAL / 2).await;
+    assert!(fixture.stored().await.unwrap()["members"].is_null());
+    settle().await;
+    let record = fixture.stored().await.unwrap();
+    assert_eq!(record["members"]["n1"]["name"], "n1");
+}

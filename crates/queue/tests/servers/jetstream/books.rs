@@ -38,8 +38,9 @@ async fn a_record_that_was_deleted_by_hand_is_missed_for_good() {
     let audit = queue.audit().await.unwrap();
     assert_eq!((audit.held, audit.drift()), (3, 0), "{}", audit.counts);
     purge_held(&nats, "c").await;
-    let audit = queue.audit().await.unwrap();
-    assert_eq!(audit.drift(), 3, "{} and {} held", audit.counts, audit.held);
+    // An audit skips a record that the sweep is checking at that moment.
+    let finds_the_loss = async || queue.audit().await.unwrap().drift() == 3;
+    until("an audit finds the loss", finds_the_loss).await;
     // The next sweep drops the deliveries, and does not count them as taken over by another node.
     until("it is forgotten", async || queue.stats().leased == 0).await;
     let audit = queue.audit().await.unwrap();

@@ -78,7 +78,7 @@ pub enum VersionConflict {
     PeerTooOld {
         /// The name of the old node.
         name: String,
-        /// Its version and commit.
+        /// The version and commit of the old node.
         build: String,
     },
     /// The cluster has moved on to a later version.

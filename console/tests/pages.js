@@ -1,9 +1,7 @@
-// Every page under load: accessibility, size, and text that looks like markup.
-//
-// With SCREENSHOTS=DIRECTORY, each page is checked and saved in all four looks. Otherwise the looks take turns.
+// Every page under load: its accessibility and its width.
 
 import assert from 'node:assert/strict';
-import axe from 'axe-core';
+import { accessibilityCheck } from './support/accessibility.js';
 import { button, finish, link, openConsole, see, signIn, submitDialog, visit } from './support/browser.js';
 import {
   SPACE,
@@ -11,7 +9,6 @@ import {
   api,
   deploy,
   durableRecord,
-  invoke,
   keepBusy,
   nodes,
   openShop,
@@ -21,12 +18,8 @@ import {
   visitDomain,
   waitForExecution,
 } from './support/cluster.js';
+import { FOREIGN, MARKUP } from './support/foreign-text.js';
 import { eventually, step } from './support/wait.js';
-
-const { SCREENSHOTS } = process.env;
-const LOOKS = [1280, 390].flatMap((width) => ['light', 'dark'].map((colorScheme) => ({ width, colorScheme })));
-const MARKUP = '<img src=x onerror=window.injected=1><script>window.injected=1</script>';
-const FOREIGN = `${MARKUP}\u202egnp.exe\u200f`;
 
 await openShop();
 const ada = await addUser('ada@example.com', 'admin');
@@ -37,37 +30,9 @@ const delayed = await submit('send-receipt', { delay_seconds: 3600 });
 const [letter] = (await api('GET', `${SPACE}/dead-letters`)).deadLetters;
 keepBusy(200);
 const page = await openConsole(nodes[0].config);
-await page.evaluate(axe.source);
-let checks = 0;
-
-async function check(name, text) {
-  await see(page.getByRole('main'), text);
-  await page.mouse.move(0, 0);
-  for (const { width, colorScheme } of SCREENSHOTS ? LOOKS : [LOOKS[checks % LOOKS.length]]) {
-    const look = `${name.replaceAll('/', '-')}-${width}-${colorScheme}`;
-    await page.setViewportSize({ width, height: 800 });
-    await page.emulateMedia({ colorScheme });
-    if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${look}.png`, fullPage: true, caret: 'initial' });
-    const violations = await page.evaluate(async () => {
-      const results = await window.axe.run({ preload: false, resultTypes: ['violations'] });
-      return results.violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
-    });
-    assert.deepEqual(violations, [], look);
-    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${look} is too wide`);
-    checks++;
-  }
-}
-
+const check = await accessibilityCheck(page);
 await check('sign-in', 'Email');
 await signIn(page, ada.email);
-
-await step('first view', async () => {
-  await see(page.getByRole('main'), 'checkout is failing');
-  const sizes = await page.evaluate(() => performance.getEntries().flatMap((entry) => entry.transferSize ?? []));
-  const bytes = sizes.reduce((sum, size) => sum + size);
-  assert.ok(bytes > 10_000 && bytes < 150_000, `${bytes} bytes`);
-  return `${bytes} bytes in ${sizes.length} responses`;
-});
 
 await step('axe-core finds no violation', async () => {
   await button(page, '5 minutes').click();
@@ -112,7 +77,6 @@ await step('axe-core finds no violation', async () => {
     await visit(page, path);
     await check(path, text);
   }
-  return `${checks} views`;
 });
 
 await step('volumes show their use, their backups and their problems', async () => {
@@ -203,55 +167,6 @@ await step('an application is rolled back, and its failed call leads to its logs
       assert.equal(Math.round((Date.now() - Date.parse(start)) / 86_400_000), days);
     });
   }
-});
-
-await step('markup, direction marks and long lines stay text', async () => {
-  const echo = record('echo', { DATABASE: 'db-old', ECHO: FOREIGN, DELAY_MS: '50' });
-  await api('POST', `${SPACE}/functions`, { ...echo, delivery: { attempts: 1 }, metadata: { [FOREIGN]: FOREIGN } });
-  await api('POST', `${SPACE}/functions/echo/versions`, { description: FOREIGN });
-  await api('POST', `${SPACE}/subscriptions`, { event: 'echo', functionId: 'echo', delivery: { attempts: 1 } });
-  await settle();
-  const data = FOREIGN + 'x'.repeat(1_000_000);
-  await invoke(nodes[0], 'echo', data);
-  const headers = { 'content-type': 'application/cloudevents+json' };
-  await api('POST', nodes[0].events, { specversion: '1.0', id: FOREIGN, source: '/', type: 'echo', data }, { headers });
-  const id = await eventually(async () => (await api('GET', `${SPACE}/dead-letters?function=echo`)).deadLetters[0].id);
-  const failed = await submit('echo', { payload: data });
-  await waitForExecution(failed, 'failed');
-  await visit(page, 'keys');
-  await submitDialog(page, 'New key', { Name: '<img src=x>\u202e' });
-
-  // Processor time, which a busy machine does not stretch.
-  const devtools = await page.context().newCDPSession(page);
-  await devtools.send('Performance.enable', { timeDomain: 'threadTicks' });
-  const busyMs = async () =>
-    1000 * (await devtools.send('Performance.getMetrics')).metrics.find(({ name }) => name === 'TaskDuration').value;
-  const paths = [
-    'keys',
-    'functions/echo',
-    'functions/echo/logs',
-    'functions/echo/versions',
-    'functions/echo/settings',
-    'dead-letters',
-    `dead-letters/${id}`,
-    `executions/${failed}`,
-    `events/${encodeURIComponent(FOREIGN)}`,
-  ];
-  let slowestMs = 0;
-  for (const path of paths) {
-    const before = await busyMs();
-    await visit(page, path);
-    await see(page.locator('.card'), '<img src=x');
-    const text = await page.getByRole('main').innerText();
-    slowestMs = Math.max(slowestMs, (await busyMs()) - before);
-    assert.ok(text.includes('\\u202e') && !text.includes('\u202e') && text.length < 20_000, path);
-    assert.equal(await page.locator('main img, main script').count(), 0, path);
-    assert.ok(await page.evaluate(() => !window.injected && document.documentElement.scrollWidth <= innerWidth), path);
-    if (SCREENSHOTS)
-      await page.screenshot({ path: `${SCREENSHOTS}/foreign-${paths.indexOf(path)}.png`, caret: 'initial' });
-  }
-  assert.ok(slowestMs < 1500, `${slowestMs} ms`);
-  return `${paths.length} pages, the slowest took ${Math.round(slowestMs)} ms of processor time`;
 });
 
 let waiting;

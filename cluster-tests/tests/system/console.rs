@@ -29,9 +29,14 @@ pub(crate) fn command(name: &str, sandbox: &Sandbox) -> Command {
     command
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn exclusive_console_signs_in_and_shows_foreign_text_as_text() {
+    println!("{}", run("basics.js", "etcd").await);
+}
+
 /// With `embedded`, each node has dead letters of its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn exclusive_operator_completes_tasks_in_the_console() {
+async fn long_operator_completes_tasks_in_the_console() {
     println!("{}", run("tasks.js", "embedded").await);
 }
 
@@ -41,7 +46,7 @@ async fn long_failing_application_shows_cause_onset_and_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exclusive_pages_are_accessible_and_show_foreign_text_as_text() {
+async fn long_every_page_is_accessible() {
     println!("{}", run("pages.js", "etcd").await);
 }
 

@@ -203,7 +203,7 @@ async fn long_schemathesis_finds_no_undocumented_response() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exclusive_docs_page_logs_in_and_invokes_function() {
+async fn long_docs_page_logs_in_and_invokes_function() {
     let sandbox = Sandbox::processes(3).await;
     cluster_tests::browser::run("docs_page.js", &sandbox).await;
 }

@@ -589,8 +589,7 @@ export async function serve(handlers) {
 function select(handlers) {
   const name = process.env["HEARTH_FUNCTION"] ?? "";
   const byName = new Map(Object.entries(handlers));
-  // `hearth up` tests a new version of a single function under a temporary name.
-  const handler = byName.get(name) ?? byName.get(name.replace(/\.candidate$/, ""));
+  const handler = byName.get(name);
   if (handler) return handler;
   throw new Error(`HEARTH_FUNCTION is ${inspect(name)}, expected the name of a handler: ${[...byName.keys()].join(", ")}`);
 }

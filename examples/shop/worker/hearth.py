@@ -667,8 +667,7 @@ def serve(handlers: Handler | Mapping[str, Handler]) -> None:
 
 def _select(handlers: Mapping[str, Handler]) -> Handler:
     name = os.environ.get("HEARTH_FUNCTION", "")
-    # `hearth up` tests a new version of a single function under a temporary name.
-    handler = handlers.get(name) or handlers.get(name.removesuffix(".candidate"))
+    handler = handlers.get(name)
     if handler is None:
         raise LookupError(f"HEARTH_FUNCTION is {name!r}, expected the name of a handler: {', '.join(handlers)}")
     return handler

@@ -100,4 +100,4 @@ class BlockingHandlerTest(unittest.TestCase):
 
 
 class AsyncHandlerTest(BlockingHandlerTest):
-    function = "async-one.candidate"
+    function = "async-one"

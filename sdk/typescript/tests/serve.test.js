@@ -12,7 +12,7 @@ import { gzipSync } from "node:zlib";
 
 const BOUNDED = { timeout: 60_000 };
 
-async function start(context, name = "run-one.candidate") {
+async function start(context, name = "run-one") {
   const unused = createServer();
   await once(unused.listen(0, "127.0.0.1"), "listening");
   const { port } = unused.address();

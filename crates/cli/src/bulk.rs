@@ -8,9 +8,12 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use protocol::ErrorCode;
+use support::Backoff;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
+use crate::api::{Api, ApiResponse, Call};
 use crate::failure::Failure;
 
 /// Maximum requests in flight. Each one waits for the node's disk, etcd or NATS, which batch concurrent requests.
@@ -21,6 +24,11 @@ const STOP_TIME: Duration = Duration::from_secs(5);
 
 /// Batches up to this size finish too quickly to need a progress bar.
 const QUIET_COUNT_MAX: usize = 500;
+
+/// How often a request is repeated while the store is unavailable. The pauses add up to about 4 s, which outlasts an election in
+/// etcd.
+const STORE_RETRIES_MAX: usize = 4;
+const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
 /// The outcome of a batch of requests.
 pub(crate) struct BatchOutcome<T> {
@@ -104,6 +112,23 @@ where
     }
     tally.outcomes.extend(outcomes.into_values());
     tally
+}
+
+/// Sends a request that is safe to repeat, and repeats it while the store is unavailable, so that one timeout does not stop a
+/// whole batch. Returns the last response, whatever its status.
+pub(crate) async fn call_with_retries<T>(
+    api: &Api,
+    call: impl Fn() -> Call<T>,
+) -> Result<ApiResponse, Failure> {
+    let mut backoff = STORE_BACKOFF;
+    for _ in 0..STORE_RETRIES_MAX {
+        let response = api.call(call()).await?;
+        if response.code() != ErrorCode::StoreUnavailable.as_str() {
+            return Ok(response);
+        }
+        backoff.sleep().await;
+    }
+    api.call(call()).await
 }
 
 /// Resolves on Ctrl-C. The handler is installed by this call; before it, Ctrl-C silently kills the process.

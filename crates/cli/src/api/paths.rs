@@ -57,6 +57,7 @@ paths! {
 
     node_dead_letters() -> api::DeadLetters = v1() / "dead-letters";
     dead_letter(id: &str) -> api::DeadLetter = node_dead_letters() / id;
+    delete_dead_letter(id: &str) = dead_letter(id);
     redrive_dead_letter(id: &str) = dead_letter(id) / "redrive";
 
     imported_images() -> types::ImageList = v1() / "images";

@@ -208,9 +208,15 @@ impl Action {
 
     /// Sends the request for one ID. Returns false if the dead letter no longer exists and `may_be_gone` is set.
     async fn call(self, api: &Api, id: &str, may_be_gone: bool) -> Result<bool, Failure> {
-        let response = match self {
-            Self::Redrive => api.call(paths::redrive_dead_letter(id).post()).await?,
-            Self::Purge => api.call(paths::dead_letter(id).delete()).await?,
+        let call = || match self {
+            Self::Redrive => paths::redrive_dead_letter(id).post(),
+            Self::Purge => paths::delete_dead_letter(id).delete(),
+        };
+        // A request that timed out may have succeeded, and its repetition would then report a missing dead letter.
+        let response = if may_be_gone {
+            bulk::call_with_retries(api, call).await?
+        } else {
+            api.call(call()).await?
         };
         if may_be_gone && response.status == StatusCode::NOT_FOUND {
             return Ok(false);

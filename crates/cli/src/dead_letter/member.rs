@@ -8,7 +8,7 @@ use url::form_urlencoded::byte_serialize;
 
 use super::each::Action;
 use super::{DeadLetterCommand, SelectionArgs, print_list};
-use crate::api::types::{DeadLetterSearch, MissingNode};
+use crate::api::types::{DeadLetterSearch, DeadLetterUpdate, MissingNode};
 use crate::api::{Api, paths};
 use crate::bulk;
 use crate::console::Console;
@@ -153,8 +153,8 @@ impl SpaceDeadLetters<'_> {
         };
         let mut remaining = usize::MAX;
         while remaining > 0 {
-            let call = path.post().json(&filter);
-            let response = self.api.fetch(call).await?;
+            let response = bulk::call_with_retries(&self.api, || path.post().json(&filter)).await?;
+            let response: DeadLetterUpdate = response.accept()?.json()?;
             self.changed += response.changed;
             self.add_missing(&response.missing);
             if response.remaining >= remaining {

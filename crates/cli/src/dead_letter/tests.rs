@@ -105,6 +105,24 @@ fn progress_is_reported_when_one_is_refused() {
     assert!(asked < 30, "{asked} were asked for");
 }
 
+#[test]
+fn store_timeout_is_retried_a_few_times() {
+    let all = page(&[LETTER], "null");
+    let listed = ("200 OK", &[][..], all.as_str());
+    let timeout = (
+        "503 Service Unavailable",
+        &["x-hearth-error: store_unavailable;queue"][..],
+        r#"{"errors":[{"message":"etcd did not respond"}]}"#,
+    );
+    let server = Server::new(&[listed, timeout, ("204 No Content", &[], "")]);
+    check_ok(&server.run("dead-letter redrive --all"), "redriven: 1\n");
+
+    let server = Server::new(&[listed, timeout]);
+    let outcome = server.run("dead-letter redrive --all");
+    assert!(outcome.err.contains("etcd did not respond"), "{outcome:?}");
+    assert_eq!((outcome.code, server.requests().len()), (1, 6));
+}
+
 /// Requests in flight are completed, and no further one is sent.
 #[tokio::test]
 async fn ctrl_c_stops_and_reports_the_count() {

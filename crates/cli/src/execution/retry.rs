@@ -11,6 +11,7 @@ use super::events::{self, Target};
 use super::filter::{FAILED, FilterArgs, print_dry_run};
 use super::reference::Reference;
 use crate::api::{Api, paths};
+use crate::bulk;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::Options;
@@ -129,7 +130,7 @@ async fn retry_events(
     let mut retried = 0;
     for id in ids {
         let path = paths::retry_grouped_event(space, id);
-        let response = api.call(path.post()).await?;
+        let response = bulk::call_with_retries(api, || path.post()).await?;
         let has_changed = [StatusCode::NOT_FOUND, StatusCode::CONFLICT].contains(&response.status);
         if !(has_changed && args.named.is_empty()) {
             response.accept()?;
@@ -140,7 +141,8 @@ async fn retry_events(
 }
 
 async fn retry(api: &Api, space: &Space, id: ExecutionId) -> Result<Outcome, Failure> {
-    let response = api.call(paths::retry_execution(space, id).post()).await?;
+    let path = paths::retry_execution(space, id);
+    let response = bulk::call_with_retries(api, || path.post()).await?;
     if let Some(refusal) = Outcome::refusal(id, &response) {
         return Ok(refusal);
     }

@@ -128,6 +128,21 @@ fn full_queue_stops_the_command_after_one_report() {
 }
 
 #[test]
+fn store_timeout_does_not_stop_the_command() {
+    let server = Server::new(&[
+        ("200 OK", &[], &long_page()),
+        (
+            "503 Service Unavailable",
+            &["x-hearth-error: store_unavailable;store"],
+            r#"{"errors":[{"message":"etcd did not respond"}]}"#,
+        ),
+        ("202 Accepted", &[], &accepted()),
+    ]);
+    let outcome = server.run("execution retry --all --status failed");
+    check_ok(&outcome, "retried: 30\n");
+}
+
+#[test]
 fn unclear_selection_is_refused() {
     let id = id(1);
     for arguments in [

@@ -10,7 +10,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 const GROUPS: &[&[&str]] = &[
     &["boxed-async", "xchacha"],
     &["protocol", "sigv4", "http-client", "test-servers"],
-    &["support"],
+    &["support", "peer-requests"],
     &["config", "http1"],
     &["store"],
     &[

@@ -10,8 +10,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use gateway_core::{Error, headers, warnings};
 use http::Method;
-use serde_json::Value;
-use utoipa::openapi::Paths;
+use utoipa::openapi::path::{Operation, ParameterIn};
+use utoipa::openapi::{Paths, RefOr};
 
 mod selectors;
 
@@ -45,7 +45,7 @@ pub(crate) enum OnIgnoredSelector {
 /// The input that each route of an API takes.
 pub(crate) struct RouteInputs {
     /// By path template, then by method.
-    routes: HashMap<String, HashMap<String, Inputs>>,
+    routes: HashMap<String, HashMap<&'static str, Inputs>>,
     on_selector: OnIgnoredSelector,
 }
 
@@ -71,10 +71,17 @@ impl RouteInputs {
     pub(crate) fn new(described: &Paths, on_selector: OnIgnoredSelector) -> Arc<Self> {
         let mut routes = HashMap::new();
         for (path, item) in &described.paths {
-            let item = serde_json::to_value(item).expect("a description has a JSON form");
-            let operations = item.as_object().into_iter().flatten();
+            let operations = [
+                ("GET", &item.get),
+                ("PUT", &item.put),
+                ("POST", &item.post),
+                ("DELETE", &item.delete),
+                ("OPTIONS", &item.options),
+                ("PATCH", &item.patch),
+            ];
             let methods = operations
-                .map(|(method, operation)| (method.to_uppercase(), Inputs::of(operation)));
+                .into_iter()
+                .filter_map(|(method, operation)| Some((method, Inputs::of(operation.as_ref()?))));
             routes.insert(path.clone(), methods.collect());
         }
         routes.remove(SIGN_IN_CALLBACK);
@@ -165,18 +172,22 @@ impl RouteInputs {
 }
 
 impl Inputs {
-    fn of(operation: &Value) -> Self {
-        let names = |location: &str| -> Vec<String> {
-            let parameters = operation["parameters"].as_array().into_iter().flatten();
+    fn of(operation: &Operation) -> Self {
+        let names = |location: ParameterIn| -> Vec<String> {
+            let parameters = operation.parameters.iter().flatten();
             parameters
-                .filter(|parameter| parameter["in"] == location)
-                .filter_map(|parameter| Some(parameter["name"].as_str()?.to_owned()))
+                .filter_map(|parameter| match parameter {
+                    RefOr::T(parameter) if parameter.parameter_in == location => {
+                        Some(parameter.name.clone())
+                    }
+                    _ => None,
+                })
                 .collect()
         };
         Self {
-            query: names("query"),
-            headers: names("header"),
-            has_body: operation.get("requestBody").is_some(),
+            query: names(ParameterIn::Query),
+            headers: names(ParameterIn::Header),
+            has_body: operation.request_body.is_some(),
         }
     }
 }

@@ -2,7 +2,11 @@
 //!
 //! axum wraps each handler in several generic adapters. Here all handlers get the same type first, so that the adapters are compiled
 //! once instead of once for each route.
+//!
+//! Only the served document needs the schemas of the bodies, and they take most of the time to build. So routes have them only
+//! within [`with_schemas`].
 
+use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 
@@ -22,8 +26,21 @@ macro_rules! routes {
     ($($handler:path),+ $(,)?) => {{
         let mut routes = $crate::handlers::Routes::default();
         $(
-            let (path, operation, methods) = utoipa_axum::routes!(@resolve_types $handler : (routes.0));
-            $crate::handlers::BoxedHandler::new($handler).add_to(&mut routes, &path, methods, operation);
+            let (path, methods, tags, operation) = {
+                // This splits the handler's path into the tokens that the rule `@path` needs.
+                utoipa_axum::paste! {
+                    if $crate::handlers::needs_schemas() {
+                        utoipa_axum::routes!(@path [schemas(&mut routes.0)] of $handler);
+                    }
+                    (
+                        utoipa_axum::routes!(@path [path()] of $handler),
+                        utoipa_axum::routes!(@path [methods()] of $handler),
+                        utoipa_axum::routes!(@path [tags()] of $handler),
+                        utoipa_axum::routes!(@path [operation()] of $handler),
+                    )
+                }
+            };
+            $crate::handlers::BoxedHandler::new($handler).add_to(&mut routes, &path, methods, &tags, operation);
         )+
         routes
     }};
@@ -31,6 +48,23 @@ macro_rules! routes {
 
 /// The schemas, descriptions and handlers of one path.
 pub type Routes = UtoipaMethodRouter<Arc<GatewayState>>;
+
+thread_local! {
+    static NEEDS_SCHEMAS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `build`, and adds the schemas of the bodies to all routes that it creates.
+pub fn with_schemas<T>(build: impl FnOnce() -> T) -> T {
+    let previous = NEEDS_SCHEMAS.replace(true);
+    let built = build();
+    NEEDS_SCHEMAS.set(previous);
+    built
+}
+
+/// Whether the caller runs within [`with_schemas`].
+pub fn needs_schemas() -> bool {
+    NEEDS_SCHEMAS.get()
+}
 
 type ResponseFuture = BoxFuture<'static, Response>;
 
@@ -52,8 +86,15 @@ impl BoxedHandler {
         (_, paths, router): &mut Routes,
         path: &str,
         methods: Vec<HttpMethod>,
-        operation: Operation,
+        tags: &[&str],
+        mut operation: Operation,
     ) {
+        for tag in tags {
+            operation
+                .tags
+                .get_or_insert_default()
+                .push((*tag).to_owned());
+        }
         for method in &methods {
             *router = std::mem::take(router).on(method.to_method_filter(), self.clone());
         }

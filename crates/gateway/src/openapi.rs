@@ -11,6 +11,7 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Redirect, Response as Answer};
 use axum::routing::get;
 use gateway_admin::{config_api, users_api};
+use gateway_core::handlers::with_schemas;
 use gateway_core::{Error, GatewayState, headers};
 use http::{HeaderMap, StatusCode, header};
 use utoipa::OpenApi;
@@ -189,12 +190,14 @@ struct Document;
 /// The whole description, with the default ports.
 fn document() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
-    let apis = [
-        (Api::Functions, functions_routes().into_openapi()),
-        (Api::Functions, unrouted::Functions::openapi()),
-        (Api::Events, unrouted::Events::openapi()),
-        (Api::Config, config_routes(false).into_openapi()),
-    ];
+    let apis = with_schemas(|| {
+        [
+            (Api::Functions, functions_routes().into_openapi()),
+            (Api::Functions, unrouted::Functions::openapi()),
+            (Api::Events, unrouted::Events::openapi()),
+            (Api::Config, config_routes(false).into_openapi()),
+        ]
+    });
     let components = document.components.get_or_insert_default();
     let bearer = Http::builder()
         .scheme(HttpAuthScheme::Bearer)

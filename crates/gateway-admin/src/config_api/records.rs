@@ -9,7 +9,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use catalog::{Catalog, Rules, Versioned};
-use gateway_core::handlers::BoxedHandler;
+use gateway_core::handlers::{BoxedHandler, needs_schemas};
 use gateway_core::{Error, GatewayState, PathParams, warnings};
 use http::{HeaderMap, StatusCode};
 use protocol::Space;
@@ -207,12 +207,14 @@ fn described<R: ApiRecord>(
     router: MethodRouter<Arc<GatewayState>>,
 ) -> UtoipaMethodRouter<Arc<GatewayState>> {
     let mut schemas = Vec::new();
-    add_schema::<R>(&mut schemas);
-    add_schema::<R::View>(&mut schemas);
-    add_schema::<R::List>(&mut schemas);
-    add_schema::<R::Id>(&mut schemas);
-    add_schema::<Space>(&mut schemas);
-    add_schema::<Errors>(&mut schemas);
+    if needs_schemas() {
+        add_schema::<R>(&mut schemas);
+        add_schema::<R::View>(&mut schemas);
+        add_schema::<R::List>(&mut schemas);
+        add_schema::<R::Id>(&mut schemas);
+        add_schema::<Space>(&mut schemas);
+        add_schema::<Errors>(&mut schemas);
+    }
     let mut paths = Paths::new();
     for (method, operation) in operations {
         let operation: Operation = operation.tag("config").build();

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use catalog::{Capabilities, NodeCapacity, Reader, Registry};
 use cluster::PeerClient;
 use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
+use peer_requests::{PeerRequest, Peers, Problem, Rejection};
 use protocol::image::ImagePull;
 use protocol::package::Digest;
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
@@ -22,14 +23,9 @@ use tokio::time::Instant;
 use self::base_digests::BaseDigests;
 use self::runtime::Runtime;
 use crate::instances::{Kind, Launchers};
+use crate::requests::{FindMissingIsolation, ReadImageVolumes, ResolveLocalImage};
 use crate::router::RouteTable;
 use crate::volumes::LocalVolumes;
-
-/// The prefix of the query for a peer's local image, followed by the reference. The response is a JSON list of digests.
-const LOCAL_IMAGE_QUERY: &str = "local-image ";
-
-/// The query for the isolation that a peer's containers lack. The response describes it, or is empty.
-const ISOLATION_QUERY: &str = "missing-isolation";
 
 /// Resolves image references: with this node's images, then with those of live peers, then with the registry. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -38,6 +34,7 @@ pub struct Images {
     volumes: LocalVolumes,
     routes: Reader<RouteTable>,
     client: Arc<dyn PeerClient>,
+    peers: Peers,
     /// The timeout for a whole resolution.
     timeout: Duration,
     /// Whether this node runs functions of type `process`.
@@ -55,7 +52,7 @@ impl Images {
         launchers: Launchers,
         volumes: LocalVolumes,
         routes: Reader<RouteTable>,
-        client: Arc<dyn PeerClient>,
+        (client, peers): (Arc<dyn PeerClient>, &Peers),
         timeout: Duration,
         allows_processes: bool,
         has_durable_queue: bool,
@@ -65,6 +62,7 @@ impl Images {
             volumes,
             routes,
             client,
+            peers: peers.within(timeout),
             timeout,
             allows_processes,
             has_durable_queue,
@@ -101,15 +99,7 @@ impl Images {
         self
     }
 
-    /// Handles a peer's query; `None` if it is not about isolation.
-    pub(crate) async fn answer_isolation(&self, query: &[u8]) -> Option<Bytes> {
-        if query != ISOLATION_QUERY.as_bytes() {
-            return None;
-        }
-        Some(self.missing_isolation().await.unwrap_or_default().into())
-    }
-
-    async fn missing_isolation(&self) -> Option<&'static str> {
+    pub(crate) async fn missing_isolation(&self) -> Option<&'static str> {
         let launch = self.launchers.get(Kind::Container)?;
         launch.missing_isolation().await
     }
@@ -126,52 +116,57 @@ impl Images {
         }
     }
 
-    /// Handles a peer's query; `None` if it is not about images.
-    pub(crate) async fn answer(&self, query: &[u8]) -> Option<Bytes> {
-        if let Some(answer) = self.answer_volumes(query).await {
-            return Some(answer);
+    /// Finds an image on this node or a peer. Otherwise returns the names of the live nodes that may still have it.
+    async fn resolve_in_cluster(
+        &self,
+        image: &str,
+        deadline: Instant,
+    ) -> Result<String, Vec<String>> {
+        if let Some(digest) = self.resolve_here(image).await {
+            return Ok(digest);
         }
-        let image = str::from_utf8(query.strip_prefix(LOCAL_IMAGE_QUERY.as_bytes())?).ok()?;
-        let digests = self.resolve_local_image(image).await.unwrap_or_default();
-        serde_json::to_vec(&digests).ok().map(Bytes::from)
-    }
-
-    async fn resolve_at_peers(&self, image: &str, deadline: Instant) -> Option<String> {
         let routes = self.routes.get();
         let deadline = Deadline::at(deadline.into_std());
-        let peers = routes
-            .peers
-            .values()
-            .filter(|route| route.is_usable() && route.state.has_engine);
-        let mut answers: FuturesUnordered<_> = peers
-            .map(|route| self.client.resolve_image(&route.peer, image, deadline))
-            .collect();
-        while let Some(answer) = answers.next().await {
-            match answer {
-                Ok(Some(digest)) => return Some(digest),
-                Ok(None) => {}
-                Err(error) => tracing::info!(%image, %error, "image lookup on a peer failed"),
+        let mut unheard = Vec::new();
+        let mut answers = FuturesUnordered::new();
+        for route in routes.peers.values().filter(|route| route.state.has_engine) {
+            let peer = &route.peer;
+            if route.is_usable() {
+                answers.push(async move {
+                    (peer, self.client.resolve_image(peer, image, deadline).await)
+                });
+            } else {
+                unheard.push(peer.name.clone());
             }
         }
-        None
+        while let Some((peer, answer)) = answers.next().await {
+            match answer {
+                Ok(Some(digest)) => return Ok(digest),
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::info!(%image, %error, "image lookup on a peer failed");
+                    unheard.push(peer.name.clone());
+                }
+            }
+        }
+        Err(unheard)
     }
 
-    /// Handles a peer's query for the `VOLUME` paths of an image; `None` for any other query.
-    async fn answer_volumes(&self, query: &[u8]) -> Option<Bytes> {
-        let fields = query.strip_prefix(IMAGE_VOLUMES_QUERY.as_bytes())?;
-        let (space, image, digest, uses_credentials): (protocol::Space, String, String, bool) =
-            serde_json::from_slice(fields).ok()?;
+    pub(crate) async fn volumes_if_present(
+        &self,
+        request: ReadImageVolumes,
+    ) -> Option<Vec<String>> {
+        let ReadImageVolumes(space, image, digest, uses_credentials) = request;
+        if !self.has_digest(&digest) {
+            return None;
+        }
         let image = ImagePull {
             space: &space,
             image: &image,
             digest: &digest,
             uses_credentials,
         };
-        let mut paths = None;
-        if self.has_digest(&digest) {
-            paths = self.volumes_here(image).await.ok();
-        }
-        serde_json::to_vec(&paths).ok().map(Bytes::from)
+        self.volumes_here(image).await.ok()
     }
 
     fn has_digest(&self, digest: &str) -> bool {
@@ -186,53 +181,31 @@ impl Images {
         paths.map_err(|error| Failure::from(&error))
     }
 
-    async fn volumes_at_peers(&self, image: ImagePull<'_>) -> Option<Vec<String>> {
-        let fields = serde_json::json!([
-            image.space,
-            image.image,
-            image.digest,
-            image.uses_credentials
-        ]);
-        let query = format!("{IMAGE_VOLUMES_QUERY}{fields}");
-        self.ask_peers(query, |_, answer| serde_json::from_slice(answer).ok()?)
-            .await
-    }
-
-    /// Sends a query to all live peers that run containers, and returns the first result that `read` finds in a response.
-    /// `read` also gets the peer's name. Peers that are down, or do not know the query, are skipped.
-    async fn ask_peers<T>(
+    /// Asks the usable peers that run containers, and returns the first result that `read` finds in a response. `None`
+    /// does not prove that no peer has the image, so callers go on to its registry.
+    async fn find_at_peers<R: PeerRequest, T>(
         &self,
-        query: String,
-        read: impl Fn(&str, &[u8]) -> Option<T>,
+        request: R,
+        read: fn(R::Response) -> Option<T>,
     ) -> Option<T> {
         let routes = self.routes.get();
-        let deadline = Deadline::at((Instant::now() + self.timeout).into_std());
-        let body = &Bytes::from(query.clone());
-        let peers = routes
-            .peers
-            .values()
-            .filter(|route| route.is_usable() && route.state.has_engine);
-        let mut answers: FuturesUnordered<_> = peers
-            .map(|route| async move {
-                let answer = self.client.query(&route.peer, body.clone(), deadline).await;
-                (&route.peer.name, answer)
-            })
-            .collect();
-        while let Some((name, answer)) = answers.next().await {
-            match answer.map(|answer| read(name, &answer)) {
+        let mut nodes = Vec::new();
+        for (id, route) in &routes.peers {
+            if route.is_usable() && route.state.has_engine {
+                nodes.push(id.clone());
+            }
+        }
+        let mut answers = self.peers.ask_each(nodes, &request);
+        while let Some((_, answer)) = answers.next().await {
+            match answer.map(read) {
                 Ok(Some(found)) => return Some(found),
                 Ok(None) => {}
-                Err(error) => tracing::info!(peer = name, query, %error, "query of a peer failed"),
+                Err(error) => {
+                    tracing::info!(request = ?R::KIND, %error, "image lookup on a peer failed")
+                }
             }
         }
         None
-    }
-
-    async fn resolve_in_cluster(&self, image: &str, deadline: Instant) -> Option<String> {
-        match self.resolve_here(image).await {
-            Some(digest) => Some(digest),
-            None => self.resolve_at_peers(image, deadline).await,
-        }
     }
 
     async fn resolve_at_registry(&self, image: &str, deadline: Instant) -> Result<String, Failure> {
@@ -259,15 +232,24 @@ impl Images {
 impl Capabilities for Images {
     async fn resolve_image(&self, image: &str) -> Result<String, Failure> {
         let deadline = Instant::now() + self.timeout;
-        if let Some(digest) = self.resolve_in_cluster(image, deadline).await {
-            return Ok(digest);
-        }
-        self.resolve_at_registry(image, deadline).await
+        let unheard = match self.resolve_in_cluster(image, deadline).await {
+            Ok(digest) => return Ok(digest),
+            Err(unheard) => unheard,
+        };
+        let resolved = self.resolve_at_registry(image, deadline).await;
+        resolved.map_err(|mut failure| {
+            if !unheard.is_empty() {
+                let names = unheard.join(", ");
+                failure.message +=
+                    &format!("; these nodes did not respond, and may have it: {names}");
+            }
+            failure
+        })
     }
 
     async fn resolve_base_image(&self, image: &str) -> Result<String, Failure> {
         let deadline = Instant::now() + self.timeout;
-        if let Some(digest) = self.resolve_in_cluster(image, deadline).await {
+        if let Ok(digest) = self.resolve_in_cluster(image, deadline).await {
             return Ok(digest);
         }
         let lookup = self.resolve_at_registry(image, deadline);
@@ -283,10 +265,8 @@ impl Capabilities for Images {
     }
 
     async fn resolve_local_image_at_peers(&self, image: &str) -> Vec<String> {
-        let found = self.ask_peers(format!("{LOCAL_IMAGE_QUERY}{image}"), |_, answer| {
-            let digests: Vec<String> = serde_json::from_slice(answer).ok()?;
-            (!digests.is_empty()).then_some(digests)
-        });
+        let request = ResolveLocalImage(image.to_owned());
+        let found = self.find_at_peers(request, |digests| (!digests.is_empty()).then_some(digests));
         found.await.unwrap_or_default()
     }
 
@@ -315,10 +295,16 @@ impl Capabilities for Images {
 
     async fn image_volumes(&self, image: ImagePull<'_>) -> Result<Vec<String>, Failure> {
         // An image that a peer has built is in no registry.
-        if !self.has_digest(image.digest)
-            && let Some(paths) = self.volumes_at_peers(image).await
-        {
-            return Ok(paths);
+        if !self.has_digest(image.digest) {
+            let request = ReadImageVolumes(
+                image.space.clone(),
+                image.image.to_owned(),
+                image.digest.to_owned(),
+                image.uses_credentials,
+            );
+            if let Some(paths) = self.find_at_peers(request, |paths| paths).await {
+                return Ok(paths);
+            }
         }
         self.volumes_here(image).await
     }
@@ -353,13 +339,8 @@ impl Capabilities for Images {
         }
     }
 
-    async fn volume_nodes(&self) -> Vec<catalog::VolumeNode> {
-        self.volumes
-            .reports()
-            .await
-            .into_iter()
-            .map(Into::into)
-            .collect()
+    async fn volume_nodes(&self) -> Vec<Result<catalog::VolumeNode, String>> {
+        self.volumes.reports().await
     }
 
     fn node_capacities(&self) -> Vec<NodeCapacity> {
@@ -378,11 +359,32 @@ impl Capabilities for Images {
         if let Some(missing) = self.missing_isolation().await {
             return Some(format!("this node lacks {missing}"));
         }
-        let gap = self.ask_peers(ISOLATION_QUERY.to_owned(), |name, answer| {
-            let missing = String::from_utf8_lossy(answer);
-            (!missing.is_empty()).then(|| format!("node {name} lacks {missing}"))
-        });
-        gap.await
+        let routes = self.routes.get();
+        let mut nodes = Vec::new();
+        for (id, route) in &routes.peers {
+            if route.state.has_engine && !route.state.is_draining {
+                nodes.push(id.clone());
+            }
+        }
+        let mut answers = self.peers.ask_each(nodes, &FindMissingIsolation);
+        while let Some((id, answer)) = answers.next().await {
+            let name = &routes.peers[&id].peer.name;
+            match answer {
+                Ok(Problem(Some(missing))) => return Some(format!("node {name} lacks {missing}")),
+                // Version 0.2 does not know the request, and members must be able to deploy during an upgrade.
+                Ok(Problem(None))
+                | Err(peer_requests::Error::Rejected {
+                    rejection: Rejection::Unknown,
+                    ..
+                }) => {}
+                Err(_) => {
+                    return Some(format!(
+                        "node {name} did not confirm that it isolates containers"
+                    ));
+                }
+            }
+        }
+        None
     }
 
     fn peer_hosts(&self) -> Vec<String> {
@@ -404,10 +406,6 @@ impl Capabilities for Images {
         self.allows_processes || peers.any(|route| route.state.allows_processes)
     }
 }
-
-/// The prefix of the query for the `VOLUME` paths of an image that a peer has, followed by the fields of an [`ImagePull`]
-/// as a JSON list. The response is a JSON list of paths, or `null`.
-const IMAGE_VOLUMES_QUERY: &str = "image-volumes ";
 
 fn no_containers(image: &str) -> Failure {
     let message = format!(

@@ -96,8 +96,10 @@ pub struct InvokerArgs {
     pub(crate) site_reader: SiteReader,
     /// This node's remote providers.
     pub remotes: RemoteProviders,
-    /// Calls peers.
+    /// Forwards calls.
     pub client: Arc<dyn PeerClient>,
+    /// Sends all other requests to peers.
+    pub peers: peer_requests::Peers,
     /// The start timeout for functions that do not set their own.
     pub start_timeout: Duration,
     /// How long a WebSocket or an event stream stays open after its instance began to drain.
@@ -141,10 +143,7 @@ enum AttemptOutcome {
 impl Invoker {
     pub fn new(parts: InvokerArgs) -> Self {
         Self {
-            jobs: Arc::new(JobTracker::new(
-                parts.routes.clone(),
-                Arc::clone(&parts.client),
-            )),
+            jobs: Arc::new(JobTracker::new(parts.peers.clone())),
             parts: Arc::new(parts),
             suspects: Arc::default(),
             workflows: Arc::default(),

@@ -4,20 +4,24 @@ use std::sync::Arc;
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
+use catalog::Capabilities;
 use cluster::PeerHandler;
 use cluster::peer::relay::{RelayRejection, Request, WorkerConnection};
 use futures_util::stream::BoxStream;
+use peer_requests::{Problem, Rejection};
 use protocol::api::NodeScaling;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::{FunctionId, Space};
 
+use crate::Control;
 use crate::images::Images;
-use crate::invoker::{Invoker, ServerWaker};
-use crate::output::ClusterOutput;
+use crate::invoker::ServerWaker;
 use crate::private_names::Relay;
-use crate::queries::PeerQueries;
-use crate::scaling_report::ScalingReports;
+use crate::requests::{
+    ExposesSignUp, FindMissingIsolation, ReadDisks, ReadImageVolumes, ResolveLocalImage, Standby,
+    StartJob,
+};
 
 /// Dispatches each peer request to the responsible service.
 #[derive(Debug)]
@@ -25,40 +29,46 @@ pub struct Serving {
     relay: Arc<Relay>,
     /// The relay has only a weak reference to it.
     _waker: Arc<ServerWaker>,
-    invoker: Invoker,
     images: Images,
-    output: ClusterOutput,
-    scaling: ScalingReports,
-    queries: PeerQueries,
+    control: Control,
 }
 
 impl Serving {
-    pub(crate) fn new(
-        relay: Arc<Relay>,
-        invoker: Invoker,
-        images: Images,
-        output: ClusterOutput,
-        scaling: ScalingReports,
-        queries: PeerQueries,
-    ) -> Self {
-        let waker = Arc::new(ServerWaker(invoker.clone()));
+    pub(crate) fn new(relay: Arc<Relay>, images: Images, control: Control) -> Arc<Self> {
+        let waker = Arc::new(ServerWaker(control.invoker.clone()));
         relay.waker.get_or_init(|| Arc::downgrade(&waker));
-        Self {
+        let serving = Arc::new(Self {
             relay,
             _waker: waker,
-            invoker,
             images,
-            output,
-            scaling,
-            queries,
-        }
+            control,
+        });
+        serving.add_handlers();
+        serving
+    }
+
+    fn add_handlers(self: &Arc<Self>) {
+        let handlers = self.control.handlers.of(self);
+        handlers
+            .on(|this, StartJob(ticket)| async move { this.control.invoker.jobs().redeem(ticket).await })
+            .try_on(|this, request: Standby| async move { this.control.replacements.answer(request).await })
+            .on(|this, ReadDisks| async move { this.control.volumes.report().await })
+            .on(|this, ExposesSignUp| async move { this.control.exposes_sign_up })
+            .on(|this, request: ReadImageVolumes| async move { this.images.volumes_if_present(request).await })
+            .on(|this, FindMissingIsolation| async move {
+                Problem(this.images.missing_isolation().await.map(str::to_owned))
+            })
+            .try_on(|this, ResolveLocalImage(image)| async move {
+                let digests = this.images.resolve_local_image(&image).await;
+                digests.map_err(|failure| failure.message)
+            });
     }
 }
 
 #[boxed_async]
 impl PeerHandler for Serving {
     async fn invoke(&self, head: InvokeHead, payload: Bytes) -> (ReplyHead, Body) {
-        self.invoker.serve(head, payload).await
+        self.control.invoker.serve(head, payload).await
     }
 
     async fn resolve_image(&self, image: &str) -> Option<String> {
@@ -70,20 +80,11 @@ impl PeerHandler for Serving {
     }
 
     fn scaling(&self, space: &Space, function_id: &FunctionId) -> NodeScaling {
-        self.scaling.read_here(space, function_id)
+        self.control.scaling.read_here(space, function_id)
     }
 
-    async fn query(&self, query: Bytes) -> Option<Bytes> {
-        if let Some(answer) = self.invoker.jobs().answer_start_query(&query).await {
-            return Some(answer);
-        }
-        if let Some(answer) = self.images.answer_isolation(&query).await {
-            return Some(answer);
-        }
-        match self.images.answer(&query).await {
-            Some(answer) => Some(answer),
-            None => self.queries.answer(query).await,
-        }
+    async fn query(&self, query: Bytes) -> Result<Bytes, Rejection> {
+        self.control.handlers.dispatch(query).await
     }
 
     async fn logs(
@@ -92,7 +93,7 @@ impl PeerHandler for Serving {
         function_id: &FunctionId,
         follow: bool,
     ) -> BoxStream<'static, std::io::Result<Bytes>> {
-        self.output.restore(space, function_id).await;
-        self.output.read_here(space, function_id, follow)
+        self.control.output.restore(space, function_id).await;
+        self.control.output.read_here(space, function_id, follow)
     }
 }

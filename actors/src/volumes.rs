@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use catalog::Reader;
-use cluster::PeerClient;
 use parking_lot::Mutex;
+use peer_requests::Peers;
 use protocol::{FunctionId, NodeId, Space};
 use providers::Disks;
 use store::Store;
@@ -20,7 +20,6 @@ pub use self::hold::VolumeHold;
 pub use self::report::DiskReport;
 use crate::condition::Condition;
 use crate::instances::Pools;
-use crate::router::RouteTable;
 
 /// The volumes of this node; cheap to clone.
 #[derive(Debug, Clone)]
@@ -42,8 +41,7 @@ pub(crate) struct Parts {
     /// Contains a file for each disk whose ownership the store has confirmed, holding the boot ID at that time.
     pub(crate) confirmations_dir: PathBuf,
     pub(crate) pools: Reader<Pools>,
-    pub(crate) routes: Reader<RouteTable>,
-    pub(crate) client: Arc<dyn PeerClient>,
+    pub(crate) peers: Peers,
 }
 
 impl LocalVolumes {

@@ -41,7 +41,6 @@ impl Network {
         node.ok_or_else(|| Error::Refused {
             peer: peer.name.clone(),
             why: format!("nothing listens at {}", peer.address),
-            is_answer: false,
         })
     }
 }
@@ -107,10 +106,9 @@ impl PeerClient for Network {
     async fn query(&self, peer: &Peer, query: Bytes, deadline: Deadline) -> Result<Bytes, Error> {
         let node = self.node(peer)?;
         let answer = round_trip(peer, deadline, node.query(query)).await?;
-        answer.ok_or_else(|| Error::Refused {
+        answer.map_err(|rejection| Error::Failed {
             peer: peer.name.clone(),
-            why: "it does not know the query".into(),
-            is_answer: true,
+            why: rejection.to_string(),
         })
     }
 

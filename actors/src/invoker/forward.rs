@@ -135,9 +135,7 @@ impl Invoker {
                     tracing::info!(peer = %route.peer.name, %error, effect = ?error.effect(), times, "call to peer failed");
                 }
                 match error {
-                    PeerError::Refused {
-                        is_answer: true, ..
-                    } => route.health.note_answered(),
+                    PeerError::Rejected { .. } => route.health.note_answered(),
                     PeerError::Draining { .. } => {
                         route.health.note_answered();
                         route.health.note_draining();

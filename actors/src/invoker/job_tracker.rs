@@ -2,33 +2,21 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use catalog::Reader;
-use cluster::PeerClient;
 use parking_lot::Mutex;
+use peer_requests::Peers;
 use protocol::peer::JobHead;
-use protocol::{Component, Deadline, ErrorCode, Failure, FunctionId, Invocation, NodeId, Space};
+use protocol::{Component, ErrorCode, Failure, FunctionId, Invocation, NodeId, Space};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
 
 use super::{Attempt, refusal};
-use crate::router::RouteTable;
-
-/// The prefix of the query with which a peer asks to start a job, followed by the ticket. The response is `true` or
-/// `false`.
-const START_QUERY: &str = "start-job ";
-
-/// How long the sender of a job may take to record its start.
-const START_TIMEOUT: Duration = Duration::from_secs(15);
+use crate::requests::StartJob;
 
 /// The jobs of a node: its own, wherever they run, and those that peers forwarded.
 #[derive(Debug)]
 pub(crate) struct JobTracker {
     table: Arc<Mutex<JobTable>>,
-    routes: Reader<RouteTable>,
-    client: Arc<dyn PeerClient>,
+    peers: Peers,
 }
 
 #[derive(Debug, Default)]
@@ -71,11 +59,10 @@ pub(super) struct Registration {
 }
 
 impl JobTracker {
-    pub(super) fn new(routes: Reader<RouteTable>, client: Arc<dyn PeerClient>) -> Self {
+    pub(super) fn new(peers: Peers) -> Self {
         Self {
             table: Arc::default(),
-            routes,
-            client,
+            peers,
         }
     }
 
@@ -100,20 +87,13 @@ impl JobTracker {
             .count()
     }
 
-    /// Handles the query of a peer that has a slot for one of this node's jobs; `None` for any other query.
-    pub(crate) async fn answer_start_query(&self, query: &[u8]) -> Option<Bytes> {
-        let ticket = std::str::from_utf8(query.strip_prefix(START_QUERY.as_bytes())?).ok()?;
-        let start = self
-            .table
-            .lock()
-            .tickets
-            .get(&ticket.parse::<u64>().ok()?)
-            .cloned();
-        let is_started = match start {
+    /// Asks the queue to start a job for which a peer has a slot, and returns whether it did.
+    pub(crate) async fn redeem(&self, ticket: u64) -> bool {
+        let start = self.table.lock().tickets.get(&ticket).cloned();
+        match start {
             Some(start) => request_start(start).await.is_ok(),
             None => false,
-        };
-        Some(is_started.to_string().into())
+        }
     }
 
     /// Starts an invocation that has its slot, if it is a job.
@@ -181,16 +161,14 @@ impl JobTracker {
     }
 
     async fn request_start_from(&self, sender: &NodeId, ticket: u64) -> Result<(), Failure> {
-        let unreachable = |why: String| refusal(ErrorCode::Unreachable, Component::Peer, why);
-        let route = self.routes.load().peers.get(sender).cloned();
-        let route =
-            route.ok_or_else(|| unreachable("the sender of the job is not known here".into()))?;
-        let deadline = Deadline::at((Instant::now() + START_TIMEOUT).into_std());
-        let query = Bytes::from(format!("{START_QUERY}{ticket}"));
-        match self.client.query(&route.peer, query, deadline).await {
-            Ok(answer) if answer == "true" => Ok(()),
-            Ok(_) => Err(not_started()),
-            Err(error) => Err(unreachable(error.to_string())),
+        match self.peers.ask(sender, &StartJob(ticket)).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(not_started()),
+            Err(error) => Err(refusal(
+                ErrorCode::Unreachable,
+                Component::Peer,
+                error.to_string(),
+            )),
         }
     }
 

@@ -486,6 +486,7 @@ fn parts_with(invoker: &Invoker, registry: Reader<Registry>) -> InvokerArgs {
         site_reader: parts.site_reader.clone(),
         remotes: RemoteProviders::default(),
         client: Arc::clone(&parts.client),
+        peers: parts.peers.clone(),
         start_timeout: parts.start_timeout,
         refusals_max: parts.refusals_max,
         quotas: None,

@@ -10,6 +10,7 @@ use catalog::{Backup, Catalog, Quotas, Registry};
 use cluster::{LocalState, Members, PeerClient};
 use config::Settings;
 use config::settings::QueueBackend;
+use peer_requests::{Handlers, Peers};
 use protocol::NodeId;
 use providers::Outputs;
 use ractor::Actor;
@@ -38,7 +39,6 @@ use crate::log_sweep::LogSweep;
 use crate::output::ClusterOutput;
 use crate::private_names::{Relay, Tunnels};
 use crate::processors::CpuMeter;
-use crate::queries::PeerQueries;
 use crate::registry_cache;
 use crate::remotes::RemoteProviders;
 use crate::replacement::Replacements;
@@ -137,6 +137,7 @@ struct Startup {
     site_reader: SiteReader,
     secrets: SecretResolver,
     volumes: LocalVolumes,
+    peers: Peers,
     actor_table: ActorTable,
     depths: Depths,
     in_flight: InFlight,
@@ -150,6 +151,7 @@ impl Startup {
         let pools = Publisher::new(Pools::default());
         let routes = Publisher::new(RouteTable::default());
         let condition = Condition::new(Arc::clone(&parts.processors));
+        let peers = cluster::peers(parts.members.clone(), Arc::clone(&parts.client));
         Self {
             volumes: LocalVolumes::new(volumes::Parts {
                 node_id: parts.node_id.clone(),
@@ -164,9 +166,9 @@ impl Startup {
                 store: Arc::clone(&parts.store),
                 confirmations_dir: parts.snapshot_path.with_file_name("confirmed-disks"),
                 pools: pools.reader(),
-                routes: routes.reader(),
-                client: Arc::clone(&parts.client),
+                peers: peers.clone(),
             }),
+            peers,
             site_reader: SiteReader {
                 node_id: parts.node_id.clone(),
                 launchers: parts.launchers.clone(),
@@ -326,7 +328,7 @@ impl Startup {
             parts.launchers.clone(),
             self.volumes.clone(),
             routes.reader(),
-            Arc::clone(client),
+            (Arc::clone(client), &self.peers),
             settings.docker.resolve_timeout,
             settings.process.allow,
             settings.queue.backend != Some(QueueBackend::Memory),
@@ -349,31 +351,18 @@ impl Startup {
             routes: routes.reader(),
         };
         let view = self.view(&invoker, announcer);
-        let queries = PeerQueries {
-            replacements: self.replacements(),
-            volumes: self.volumes.clone(),
-            packages: parts.packages.clone(),
-            routes: routes.reader(),
-            client: Arc::clone(client),
-            exposes_sign_up: settings.exposes_sign_up(),
-            handlers: Arc::default(),
-        };
+        let handlers = Handlers::default();
+        if let Some(packages) = &parts.packages {
+            packages.add_handlers(&handlers);
+        }
         let scaling = ScalingReports {
             node_name: Arc::clone(&self.node_name),
             pools: self.pools.reader(),
             routes: routes.reader(),
             client: Arc::clone(client),
         };
-        let serving = Arc::new(Serving::new(
-            Arc::clone(&relay),
-            invoker.clone(),
-            images,
-            output.clone(),
-            scaling.clone(),
-            queries.clone(),
-        ));
         let control = Control {
-            tunnels: Tunnels(relay),
+            tunnels: Tunnels(Arc::clone(&relay)),
             availability: self.availability(),
             replacements: self.replacements(),
             node_name: self.node_name,
@@ -384,14 +373,16 @@ impl Startup {
             output,
             scaling,
             calls: Arc::new(CallMeters::new(self.registry.reader())),
-            queries,
+            peers: self.peers,
+            handlers,
+            exposes_sign_up: settings.exposes_sign_up(),
             volumes: self.volumes,
             quotas: parts.quotas.clone(),
             view,
         };
         RunningControlPlane {
+            serving: Serving::new(relay, images, control.clone()),
             control,
-            serving,
             handle,
             handoff,
         }
@@ -414,6 +405,7 @@ impl Startup {
                 .clone()
                 .with_secrets(self.secrets.clone(), self.registry.reader()),
             client: Arc::clone(&parts.client),
+            peers: self.peers.clone(),
             start_timeout: settings.node.start_timeout,
             volumes: self.volumes.clone(),
             stream_grace: settings.limits.websocket_grace,
@@ -458,7 +450,7 @@ impl Startup {
             registry: self.registry.reader(),
             pools: self.pools.reader(),
             routes: self.routes.reader(),
-            client: Arc::clone(&self.parts.client),
+            peers: self.peers.clone(),
             actor_table: self.actor_table.clone(),
             start_timeout: self.parts.settings.node.start_timeout,
         }

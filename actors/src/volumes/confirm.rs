@@ -225,8 +225,10 @@ mod tests {
             store: Arc::clone(&store) as _,
             confirmations_dir: dir.path().to_owned(),
             pools: Publisher::new(Default::default()).reader(),
-            routes: Publisher::new(Default::default()).reader(),
-            client: Arc::new(ScriptedPeer::default()),
+            peers: cluster::peers(
+                tokio::sync::watch::channel(Arc::default()).1,
+                Arc::new(ScriptedPeer::default()),
+            ),
         });
         let record = json!({
             "space": "default", "name": "data", "sizeMb": 16, "nodeId": "n1", "nodeName": "n1", "disk": DiskId::random(),

@@ -1,20 +1,16 @@
 //! The disk reports that nodes exchange.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use bytes::Bytes;
 use catalog::VolumeNode;
-use futures_util::future::join_all;
-use protocol::{Deadline, NodeId};
+use peer_requests::{Error, Kind};
+use protocol::NodeId;
 use providers::DiskStatus;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::LocalVolumes;
-
-const QUERY: &str = "disks";
-const TIMEOUT: Duration = Duration::from_secs(5);
+use crate::requests::ReadDisks;
 
 /// The disks of one node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -28,33 +24,26 @@ pub struct DiskReport {
 }
 
 impl LocalVolumes {
-    /// Collects the reports of all nodes that respond in time, including this one.
-    pub async fn reports(&self) -> Vec<DiskReport> {
-        let routes = self.parts.routes.get();
-        let until = Instant::now() + TIMEOUT;
-        let deadline = Deadline::at(until.into_std());
-        let calls = routes
-            .peers
-            .values()
-            .map(|route| self.parts.client.query(&route.peer, QUERY.into(), deadline));
-        let (own, answers) = tokio::join!(timeout_at(until, self.report()), join_all(calls));
-        let of_peers = answers
-            .into_iter()
-            .filter_map(|answer| serde_json::from_slice(&answer.ok()?).ok());
-        own.into_iter().chain(of_peers).collect()
-    }
-
-    /// Handles a peer's query; `None` if it is not about disks.
-    pub(crate) async fn answer(&self, query: &[u8]) -> Option<Bytes> {
-        if query != QUERY.as_bytes() {
-            return None;
+    /// Collects the reports of all live nodes, including this one. A node without a report yields its name.
+    pub(crate) async fn reports(&self) -> Vec<Result<VolumeNode, String>> {
+        let own = timeout(Kind::ReadDisks.timeout(), self.report());
+        let (own, peers) = tokio::join!(own, self.parts.peers.ask_all(&ReadDisks));
+        let mut reports = vec![
+            own.map(Into::into)
+                .map_err(|_| self.parts.node_name.to_string()),
+        ];
+        for (node, report) in peers {
+            match report {
+                Ok(report) => reports.push(Ok(report.into())),
+                // A lost machine must not prevent new volumes.
+                Err(Error::Down { .. }) => {}
+                Err(_) => reports.push(Err(node.name)),
+            }
         }
-        serde_json::to_vec(&self.report().await)
-            .ok()
-            .map(Bytes::from)
+        reports
     }
 
-    async fn report(&self) -> DiskReport {
+    pub(crate) async fn report(&self) -> DiskReport {
         let mut report = DiskReport {
             node_id: self.parts.node_id.clone(),
             node_name: self.parts.node_name.to_string(),

@@ -26,6 +26,7 @@ pub use identity::Identity;
 pub use membership::list::MemberList;
 pub use membership::{LocalState, Member, Members, Membership};
 pub use peer::client::HttpPeerClient;
+pub use peer::requests::peers;
 #[cfg(any(test, feature = "test-util"))]
 pub use peer::scripted::ScriptedPeer;
 pub use peer::server::PeerServer;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use peer_requests::Rejection;
 use protocol::api::NodeScaling;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
@@ -18,6 +19,7 @@ mod frame;
 mod keepalive;
 pub mod link;
 pub mod relay;
+pub(crate) mod requests;
 #[cfg(any(test, feature = "test-util"))]
 pub mod scripted;
 pub mod server;
@@ -108,10 +110,10 @@ pub trait PeerClient: Send + Sync + fmt::Debug + 'static {
         deadline: Deadline,
     ) -> Result<NodeScaling, Error>;
 
-    /// Sends a query to the peer's monitor, and returns its answer.
+    /// Sends an encoded request. Callers use [`peers`](crate::peers), which encodes it.
     ///
     /// # Errors
-    /// When no response came, or the peer's version does not know the query.
+    /// When no response came, or the peer rejected the request.
     async fn query(&self, peer: &Peer, query: Bytes, deadline: Deadline) -> Result<Bytes, Error>;
 
     /// Reads the output of a function's instances on the peer, one JSON object per line; with `follow` until dropped.
@@ -150,8 +152,11 @@ pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
     /// Reports how this node scales a function.
     fn scaling(&self, space: &Space, function_id: &FunctionId) -> NodeScaling;
 
-    /// Answers a query of a peer's monitor; `None` if it is unknown.
-    async fn query(&self, query: Bytes) -> Option<Bytes>;
+    /// Handles an encoded request.
+    ///
+    /// # Errors
+    /// Fails if the request is unknown or invalid, or its handler fails.
+    async fn query(&self, query: Bytes) -> Result<Bytes, Rejection>;
 
     /// Returns the output of a function's instances on this node.
     async fn logs(
@@ -165,15 +170,28 @@ pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
 /// Why a call to a peer got no valid response.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The peer could not be reached, or refused the call before anything ran.
+    /// The peer could not be reached. Nothing ran.
     #[error("peer {peer} could not be reached: {why}")]
     Refused {
         /// The peer's name.
         peer: String,
         /// The operation and its error.
         why: String,
-        /// Whether the peer responded: it can be reached, but refused this call.
-        is_answer: bool,
+    },
+    /// The peer responded with a status of 4xx. Nothing ran.
+    #[error("peer {peer} rejected the request with status {status}: {why}")]
+    Rejected {
+        /// The peer's name.
+        peer: String,
+        status: u16,
+        why: String,
+    },
+    /// The peer's handler of a query failed.
+    #[error("peer {peer} failed to handle the request: {why}")]
+    Failed {
+        /// The peer's name.
+        peer: String,
+        why: String,
     },
     /// The peer is alive, but it or this node has no capacity for another connection. Nothing ran.
     #[error("the link to peer {peer} is overloaded: {why}")]
@@ -217,24 +235,26 @@ impl Error {
     /// The error's code.
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Refused { .. } => ErrorCode::Unreachable,
+            Self::Refused { .. } | Self::Rejected { .. } => ErrorCode::Unreachable,
             Self::Overloaded { .. } => ErrorCode::Overloaded,
             Self::Draining { .. } => ErrorCode::Draining,
             Self::Interrupted { .. } => ErrorCode::Interrupted,
             Self::Deadline { .. } => ErrorCode::DeadlineExceeded,
-            Self::Protocol { .. } => ErrorCode::PeerProtocol,
+            Self::Protocol { .. } | Self::Failed { .. } => ErrorCode::PeerProtocol,
         }
     }
 
     /// Whether the function may have run.
     pub fn effect(&self) -> Effect {
         match self {
-            Self::Refused { .. } | Self::Overloaded { .. } | Self::Draining { .. } => {
-                Effect::Refused
-            }
-            Self::Interrupted { .. } | Self::Deadline { .. } | Self::Protocol { .. } => {
-                Effect::Interrupted
-            }
+            Self::Refused { .. }
+            | Self::Rejected { .. }
+            | Self::Overloaded { .. }
+            | Self::Draining { .. } => Effect::Refused,
+            Self::Interrupted { .. }
+            | Self::Deadline { .. }
+            | Self::Protocol { .. }
+            | Self::Failed { .. } => Effect::Interrupted,
         }
     }
 }

@@ -1,3 +1,5 @@
+#![allow(unreachable_pub, reason = "the macro declares public types")]
+
 use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;

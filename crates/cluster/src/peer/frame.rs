@@ -70,7 +70,7 @@ pub(super) enum Operation {
     Collect,
 }
 
-/// Why a peer did not call its handler.
+/// Why a peer did not call its handler, or why the handler of a query failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Refusal {
     /// The node is draining.
@@ -87,8 +87,10 @@ pub(super) enum Refusal {
     TooManyConnections,
     /// WebSockets have exhausted their share of the node's connections.
     TooManyWebSockets,
-    /// The path or method is unknown.
+    /// The path, the method or the query is unknown.
     Unknown,
+    /// The handler of a query failed.
+    Failed(String),
 }
 
 /// The request to resolve an image reference.
@@ -333,6 +335,7 @@ impl Refusal {
                 "WebSockets use three quarters of cluster.peer_connections_max".to_owned(),
             ),
             Self::Unknown => (StatusCode::NOT_FOUND, "no such peer operation".to_owned()),
+            Self::Failed(why) => (StatusCode::INTERNAL_SERVER_ERROR, why.clone()),
         };
         let mut response = Response::new(Message::new(text.into(), Bytes::new()));
         *response.status_mut() = status;
@@ -354,11 +357,12 @@ pub(super) fn refusal_error(peer: &Peer, status: StatusCode, text: &[u8]) -> Err
         | StatusCode::BAD_REQUEST
         | StatusCode::FORBIDDEN
         | StatusCode::UPGRADE_REQUIRED
-        | StatusCode::NOT_FOUND => Error::Refused {
+        | StatusCode::NOT_FOUND => Error::Rejected {
             peer,
-            why: format!("it refused with status {}: {text}", status.as_u16()),
-            is_answer: true,
+            status: status.as_u16(),
+            why: text,
         },
+        StatusCode::INTERNAL_SERVER_ERROR => Error::Failed { peer, why: text },
         _ => Error::Protocol {
             peer,
             why: format!("status {}", status.as_u16()),

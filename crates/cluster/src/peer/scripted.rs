@@ -211,11 +211,18 @@ impl Drop for DroppedCallGuard<'_> {
     }
 }
 
-fn refused(peer: &Peer, is_answer: bool) -> Error {
+fn refused(peer: &Peer) -> Error {
     Error::Refused {
         peer: peer.name.clone(),
         why: "scripted".into(),
-        is_answer,
+    }
+}
+
+fn rejected(peer: &Peer) -> Error {
+    Error::Rejected {
+        peer: peer.name.clone(),
+        status: 404,
+        why: "scripted".into(),
     }
 }
 
@@ -254,8 +261,8 @@ impl PeerClient for ScriptedPeer {
                     let (head, body) = stream(&head);
                     break Ok((head, Body::Stream(body)));
                 }
-                Step::Refuse => break Err(refused(peer, false)),
-                Step::Decline => break Err(refused(peer, true)),
+                Step::Refuse => break Err(refused(peer)),
+                Step::Decline => break Err(rejected(peer)),
                 Step::Interrupt => {
                     break Err(Error::Interrupted {
                         peer: peer.name.clone(),
@@ -290,7 +297,7 @@ impl PeerClient for ScriptedPeer {
         if self.is_known(&peer.id) {
             Ok(())
         } else {
-            Err(refused(peer, false))
+            Err(refused(peer))
         }
     }
 
@@ -301,7 +308,7 @@ impl PeerClient for ScriptedPeer {
         _: Deadline,
     ) -> Result<Option<String>, Error> {
         if !self.is_known(&peer.id) {
-            return Err(refused(peer, false));
+            return Err(refused(peer));
         }
         Ok(None)
     }
@@ -318,7 +325,7 @@ impl PeerClient for ScriptedPeer {
             return Err(hang(peer, deadline).await);
         }
         if !self.is_known(&peer.id) {
-            return Err(refused(peer, false));
+            return Err(refused(peer));
         }
         Ok(NodeScaling {
             node: peer.name.clone(),
@@ -330,7 +337,8 @@ impl PeerClient for ScriptedPeer {
     async fn query(&self, peer: &Peer, _: Bytes, deadline: Deadline) -> Result<Bytes, Error> {
         let queries = self.0.lock().queries.clone();
         match queries {
-            QueryScript::Reject => Err(refused(peer, self.is_known(&peer.id))),
+            QueryScript::Reject if self.is_known(&peer.id) => Err(rejected(peer)),
+            QueryScript::Reject => Err(refused(peer)),
             QueryScript::Answer(answer) => Ok(answer),
             QueryScript::Hang => Err(hang(peer, deadline).await),
         }
@@ -344,7 +352,7 @@ impl PeerClient for ScriptedPeer {
         follow: bool,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, Error> {
         if !self.is_known(&peer.id) {
-            return Err(refused(peer, false));
+            return Err(refused(peer));
         }
         Ok(if follow {
             stream::pending().boxed()

@@ -213,7 +213,6 @@ impl ExchangeError {
             Self::Unsent => Error::Refused {
                 peer,
                 why: "the connection ended before the request was written".into(),
-                is_answer: false,
             },
             Self::Lost(why) => Error::Interrupted { peer, why },
             Self::TooLarge(bytes_max) => Error::Protocol {

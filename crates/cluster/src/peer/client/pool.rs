@@ -188,7 +188,6 @@ impl PeerConnections {
         Error::Refused {
             peer: self.peer.name.clone(),
             why,
-            is_answer: false,
         }
     }
 
@@ -305,7 +304,6 @@ impl ConnectionPool {
             Error::Refused {
                 peer: peer.name.clone(),
                 why: format!("invalid TLS configuration: {error}"),
-                is_answer: false,
             }
         })?;
         let connections = Arc::new(PeerConnections {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream as streams;
 use parking_lot::Mutex;
+use peer_requests::Rejection;
 use protocol::invocation::{BodyStream, Call, Headers, StartKind};
 use protocol::peer::{ReplyOutcome, StreamHead};
 use protocol::{Effect, ErrorCode, Failure, Generation, InstanceKey, InvocationId, NodeId, Phases};
@@ -26,6 +27,7 @@ mod drain;
 mod duplex;
 mod faults;
 mod link;
+mod requests;
 mod stale;
 mod stream;
 
@@ -118,15 +120,22 @@ impl PeerHandler for Scenario {
         }
     }
 
-    async fn query(&self, query: Bytes) -> Option<Bytes> {
+    async fn query(&self, query: Bytes) -> Result<Bytes, Rejection> {
         if query == "hang" {
             self.started.fetch_add(1, Ordering::SeqCst);
             std::future::pending::<()>().await;
         }
         if query == "flood" {
-            return Some(vec![7; frame::QUERY_ANSWER_BYTES_MAX + 1].into());
+            return Ok(vec![7; frame::QUERY_ANSWER_BYTES_MAX + 1].into());
         }
-        (query == "known").then(|| "answer".into())
+        match &query[..] {
+            b"known" => Ok("answer".into()),
+            b"start-job 1" => Err(Rejection::Failed("it broke".into())),
+            b"start-job 2" => Err(Rejection::Malformed("no field".into())),
+            b"start-job 3" => Err(Rejection::TooLarge),
+            _ if query.starts_with(b"standby ") => Ok(query.len().to_string().into()),
+            _ => Err(Rejection::Unknown),
+        }
     }
 
     async fn logs(
@@ -364,7 +373,7 @@ async fn until(what: &str, mut test: impl FnMut() -> bool) {
 #[track_caller]
 fn check_refused(outcome: Result<(ReplyHead, Bytes), Error>, why: &str) {
     let error = outcome.unwrap_err();
-    assert_matches!(error, Error::Refused { .. });
+    assert_matches!(error, Error::Refused { .. } | Error::Rejected { .. });
     assert_eq!(error.effect(), Effect::Refused);
     assert!(error.to_string().contains(why), "{error}");
 }
@@ -495,15 +504,6 @@ async fn images_are_resolved() {
             .unwrap(),
         None
     );
-}
-
-#[tokio::test]
-async fn query_is_answered_or_refused() {
-    let pair = Pair::new();
-    let deadline = Deadline::at((Instant::now() + BOUND).into_std());
-    let ask = |query: &'static str| pair.client.query(&pair.peer, query.into(), deadline);
-    assert!(ask("unknown").await.is_err());
-    assert_eq!(ask("known").await.unwrap(), "answer");
 }
 
 #[tokio::test]

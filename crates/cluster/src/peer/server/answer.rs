@@ -11,6 +11,7 @@ use http::header::CONNECTION;
 use http::{HeaderValue, Request, Response};
 use http_body::{Body, Frame, SizeHint};
 use http1::server::Incoming;
+use peer_requests::{Kind, LARGE, Rejection};
 use protocol::invocation::{Body as ReplyBody, BodyStream};
 use protocol::peer::InvokeHead;
 use tokio::time::Instant;
@@ -157,8 +158,15 @@ async fn query(
     shared: &Shared,
     request: &mut Request<Incoming>,
 ) -> Result<Response<AnswerBody>, Refusal> {
-    let query = read(request, SMALL_BYTES_MAX).await?;
-    let answer = shared.handler.query(query).await.ok_or(Refusal::Unknown)?;
+    let query = read(request, LARGE).await?;
+    let bytes_max = Kind::of(&query).map_or(LARGE, Kind::bytes_max);
+    let answer = shared.handler.query(query).await;
+    let answer = answer.map_err(|rejection| match rejection {
+        Rejection::Unknown => Refusal::Unknown,
+        Rejection::TooLarge => Refusal::TooLarge(bytes_max),
+        Rejection::Malformed(why) => Refusal::Malformed(why),
+        Rejection::Failed(why) => Refusal::Failed(why),
+    })?;
     Ok(frame::query_response(answer).map(AnswerBody::Message))
 }
 

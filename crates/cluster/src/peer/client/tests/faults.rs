@@ -304,7 +304,7 @@ async fn other_versions_paths_and_heads_are_refused() {
         assert_eq!(answer.status.as_u16(), status, "{line}");
         assert_matches!(
             answer.into_message(&pair.peer),
-            Err(Error::Refused { .. }),
+            Err(Error::Rejected { .. }),
             "{line}"
         );
     };
@@ -369,19 +369,6 @@ async fn distant_peer_passes_a_probe_that_must_connect_first() {
         probed = pair.client.probe(&far, TIMEOUT) => probed.unwrap(),
         ended = relay => panic!("the relay has ended: {ended:?}"),
     }
-}
-
-#[tokio::test]
-async fn query_over_the_limit_is_refused() {
-    let pair = Pair::new();
-    let query = Bytes::from(vec![0; SMALL_BYTES_MAX + 1]);
-    let deadline = Deadline::at(distant().into_std());
-    let error = pair
-        .client
-        .query(&pair.peer, query, deadline)
-        .await
-        .unwrap_err();
-    assert!(error.to_string().contains("413"), "{error}");
 }
 
 #[tokio::test]

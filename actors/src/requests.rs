@@ -1,0 +1,43 @@
+//! The requests that the control planes of nodes send each other. `serving.rs` handles them.
+
+use bytes::Bytes;
+use peer_requests::{Body, Kind, PeerRequest, Problem};
+use protocol::Space;
+
+use crate::instances::standby::{StandbyReport, StandbyRequest};
+use crate::volumes::DiskReport;
+
+peer_requests::requests! {
+    /// Redeems the ticket of a forwarded job that has a slot. The response says whether the job may start.
+    StartJob(u64) -> bool;
+    /// Keeps standby instances ready. The response has a report for each request.
+    Standby(Vec<StandbyRequest>) -> Vec<StandbyReport>;
+    ReadDisks -> DiskReport;
+    /// Asks whether the node offers sign-up on a non-loopback address.
+    ExposesSignUp -> bool;
+    /// Asks for the `VOLUME` paths of an image, if the node has it. The fields are the space, the reference, the digest,
+    /// and whether the node's credentials may be used.
+    ReadImageVolumes(Space, String, String, bool) -> Option<Vec<String>>;
+    /// Asks for the isolation that the node's containers lack.
+    FindMissingIsolation -> Problem;
+}
+
+/// Asks for the digests of a local image. The reference is sent as plain text.
+#[derive(Debug)]
+pub struct ResolveLocalImage(pub String);
+
+impl PeerRequest for ResolveLocalImage {
+    const KIND: Kind = Kind::ResolveLocalImage;
+    type Response = Vec<String>;
+}
+
+impl Body for ResolveLocalImage {
+    fn encode(&self) -> Bytes {
+        self.0.clone().into()
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self, String> {
+        let reference = String::from_utf8(bytes.into());
+        reference.map(Self).map_err(|error| error.to_string())
+    }
+}

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_tests::process::{peak_bytes, resident_bytes};
 use cluster_tests::sandbox::Builder;
-use cluster_tests::{Node, Record, Sandbox, eventually, until};
+use cluster_tests::{Node, Record, Sandbox, eventually, full_length, until};
 use futures_util::{StreamExt, stream};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Empty};
@@ -47,12 +47,15 @@ struct Size {
     drained_within: Duration,
 }
 
-const SHORT: Size = Size {
-    events: 4_000,
-    payload_bytes: 20_000,
-    recovered_within: Duration::from_secs(20),
-    drained_within: Duration::from_secs(40),
-};
+/// The payloads exceed the memory limit only at the full length. The queue's unit tests also check that they stay on disk.
+fn short() -> Size {
+    Size {
+        events: if full_length() { 4_000 } else { 1_200 },
+        payload_bytes: 20_000,
+        recovered_within: Duration::from_secs(20),
+        drained_within: Duration::from_secs(40),
+    }
+}
 
 const LONG: Size = Size {
     events: 100_000,
@@ -320,17 +323,17 @@ const ELSEWHERE: Cost = Cost {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_many_events_wait_on_disk() {
-    check("embedded", Sandbox::builder().embedded(), SHORT, ON_DISK).await;
+    check("embedded", Sandbox::builder().embedded(), short(), ON_DISK).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeat_heavy_many_events_wait_in_etcd() {
-    check("etcd", Sandbox::builder(), SHORT, ELSEWHERE).await;
+    check("etcd", Sandbox::builder(), short(), ELSEWHERE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_many_events_wait_in_nats() {
-    check("jetstream", Sandbox::builder().nats(), SHORT, ELSEWHERE).await;
+    check("jetstream", Sandbox::builder().nats(), short(), ELSEWHERE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

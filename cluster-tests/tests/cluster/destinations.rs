@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_tests::api::send;
-use cluster_tests::{Node, Reaction, Record, Sandbox, Webhook, eventually, until};
+use cluster_tests::{Node, Reaction, Record, Sandbox, Webhook, eventually, full_length, until};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use reqwest::Method;
@@ -99,7 +99,8 @@ async fn kill_nodes_during_callbacks(sandbox: Sandbox) {
     let nodes = sandbox.nodes();
     let accepted = Mutex::new(Vec::new());
     let body = json!({ "function_name": "work", "payload": 1, "callback": back.url() });
-    let submitting = stream::iter(0..450)
+    let step = if full_length() { 100 } else { 40 };
+    let submitting = stream::iter(0..step * 9 / 2)
         .map(|number| {
             let nodes = &nodes;
             let body = &body;
@@ -113,7 +114,7 @@ async fn kill_nodes_during_callbacks(sandbox: Sandbox) {
         .collect::<()>();
     let killing = async {
         for (place, node) in nodes.iter().enumerate() {
-            let count = 100 * (place + 1);
+            let count = step * (place + 1);
             let what = format!("{count} are accepted");
             until(&what, WAIT_MAX, || async { accepted.lock().len() >= count }).await;
             node.kill9();

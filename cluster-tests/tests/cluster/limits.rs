@@ -124,13 +124,18 @@ async fn assert_rate(nodes: &[Node], burst: usize, what: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exclusive_rate_limit_holds_across_nodes_within_ten_percent() {
+async fn exclusive_rate_limit_holds_across_nodes_and_during_store_outage() {
     let (sandbox, hook) = with_rate().await;
     let all = sandbox.nodes();
     let by_one = assert_rate(&all[..1], BURST, "through one node").await;
     let by_all = assert_rate(&all, 0, "through all nodes, with the burst used up").await;
     let served = by_one + by_all;
     assert_eq!(hook.envelopes().len(), served, "refused calls did not run");
+
+    sandbox.etcd().kill9();
+    // Until each node has detected the outage, and used up the permits that it had.
+    call_for(MEASURED, &all).await;
+    assert_rate(&all, 0, "without the store").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,17 +145,6 @@ async fn exclusive_rate_limit_holds_after_node_is_killed() {
     assert_rate(&all, BURST, "before").await;
     all[0].kill9();
     assert_rate(&all[1..], 0, "after one was killed").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn exclusive_rate_limit_holds_during_store_outage() {
-    let (sandbox, _hook) = with_rate().await;
-    let all = sandbox.nodes();
-    call_for(MEASURED / 5, &all).await;
-    sandbox.etcd().kill9();
-    // Until each node has detected the outage, and used up the permits that it had.
-    call_for(MEASURED, &all).await;
-    assert_rate(&all, 0, "without the store").await;
 }
 
 /// A slow function that counts its concurrent calls.

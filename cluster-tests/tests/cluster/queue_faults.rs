@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use cluster_tests::scene::{PATIENCE, Scene};
-use cluster_tests::{Reaction, Sandbox, until};
+use cluster_tests::{Reaction, Sandbox, full_length, until};
 use serde_json::json;
 
 /// Kills a node while events are emitted, and checks the deliveries before and after its restart.
 pub(super) async fn kill_one_node(scene: &Scene) {
     let nodes = scene.sandbox.nodes();
     let killed = nodes[0].clone();
+    let before_kill = if full_length() { 200 } else { 80 };
     let kill = async {
-        scene.wait_accepted(200).await;
+        scene.wait_accepted(before_kill).await;
         killed.kill9();
     };
-    tokio::join!(scene.emit(&nodes, 600), kill);
+    tokio::join!(scene.emit(&nodes, 3 * before_kill), kill);
     scene.assert_all_delivered(&nodes[1..]).await;
     killed.restart();
     killed.wait_ready(PATIENCE).await;

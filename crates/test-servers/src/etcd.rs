@@ -287,6 +287,8 @@ impl Etcd {
         // measure etcd as it runs in production.
         if cfg!(debug_assertions) {
             command.arg("--unsafe-no-fsync");
+            // The heap is small, so Go would collect it often.
+            command.env("GOGC", "400");
         }
         let name = "etcd (install it with make deps)";
         let log = self.dir.join("etcd.log");

@@ -30,6 +30,7 @@ mod invoke;
 mod key_rotation;
 mod machines;
 mod owned;
+mod restart;
 mod scaling;
 mod volumes;
 
@@ -39,7 +40,9 @@ pub use batch::{BATCH_ITEMS_MAX, BatchError, BatchItem, BatchRequest, BatchResul
 pub use capabilities::Capabilities;
 pub use drain::{DrainProgress, DrainRequested};
 pub use findings::{Finding, Findings, Severity};
-pub use function_check::{CheckFunction, FunctionChecked};
+pub use function_check::{
+    CheckFunction, CheckResult, DeployFunction, FunctionChecked, FunctionDeployed,
+};
 pub use groups::{CancelGroups, GroupedEvent, GroupedEvents, GroupsCancelled};
 pub use invoke::{InvokeBody, InvokeRequest};
 pub use key_rotation::KeyRotation;
@@ -48,6 +51,7 @@ pub use machines::{
     MachineState, Machines, etcd_resilience,
 };
 pub use owned::{FunctionCreated, FunctionDeleted, OwnedFunction, OwnedFunctionDetail};
+pub use restart::{Restarted, RestartedFunction};
 pub use scaling::{
     FunctionScaling, NodeScaling, ScalingDecision, ScalingForecast, ScalingInstance,
 };

@@ -22,8 +22,8 @@ pub const DURATION_MAX: Duration = Duration::from_hours(24);
 pub enum OneOff {
     /// Runs a command in a new instance. The request streams [`RunInput`] lines, and the response streams [`RunOutput`] lines.
     Command(RunCommand),
-    /// Starts with new secret values, and must pass the function's health check. The values travel in the payload as a
-    /// JSON array of [`crate::SecretRecord`], because they may not fit in the head of a peer message. A `stdio` program only has to exist.
+    /// Checks that a `stdio` program exists, without running it. Nodes of version 0.2 also send this for other functions, whose
+    /// instance must then become healthy. The payload is a JSON array of new [`crate::SecretRecord`]s to start with.
     CheckSecrets,
     /// Like [`OneOff::Command`], inside an instance that is already running.
     Exec(ExecCommand),

@@ -33,6 +33,8 @@ pub enum Reason {
     SecretNotSet,
     /// Backups cannot be scheduled before an admin has taken the recovery key.
     RecoveryKeyRequired,
+    /// The new record of a function did not start or did not pass its check, so it was not stored.
+    CheckFailed,
     /// A function did not pass its check with the new value of a secret.
     SecretCheckFailed,
     /// The image does not exist, or cannot be fetched now.

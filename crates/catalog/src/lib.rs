@@ -39,6 +39,7 @@ pub mod migrations;
 pub mod persistent_map;
 pub mod quotas;
 pub mod registry;
+pub mod replacement;
 pub mod snapshot;
 pub mod staging;
 pub mod transfer;

@@ -12,6 +12,16 @@ use crate::registry::{Indexed, Registry, Table};
 use crate::rules::{Previous, Rules};
 use crate::{CATCH_UP, Catalog, Change, Error, Versioned, guards};
 
+/// Whether a replacement runs [`Rules::prepare`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Preparation {
+    Needed,
+    /// A preview has run it.
+    Done,
+    /// The record keeps what was resolved for the stored one.
+    Skipped,
+}
+
 impl Catalog {
     /// Stores a new record.
     ///
@@ -56,7 +66,7 @@ impl Catalog {
         record: R,
         at: Option<Revision>,
     ) -> Result<Versioned<R>, Error> {
-        self.replace(record, at, true).await
+        self.replace(record, at, Preparation::Needed).await
     }
 
     /// Returns the record that [`Catalog::update`] would store, without storing it.
@@ -75,23 +85,35 @@ impl Catalog {
         Ok(record)
     }
 
+    /// Stores a record from [`Catalog::preview_update`]. A function keeps the image of the preview, even if its tag has moved.
+    ///
+    /// # Errors
+    /// Fails like [`Catalog::update`].
+    pub async fn update_previewed<R: Rules>(
+        &self,
+        record: R,
+        at: Option<Revision>,
+    ) -> Result<Versioned<R>, Error> {
+        self.replace(record, at, Preparation::Done).await
+    }
+
     /// Replaces a record without calling [`Rules::prepare`], so a function keeps its resolved image.
     ///
     /// # Errors
     /// Fails like [`Catalog::update`].
     pub async fn adjust<R: Rules>(&self, record: R, at: Revision) -> Result<Versioned<R>, Error> {
-        self.replace(record, Some(at), false).await
+        self.replace(record, Some(at), Preparation::Skipped).await
     }
 
     async fn replace<R: Rules>(
         &self,
         mut record: R,
         at: Option<Revision>,
-        needs_prepare: bool,
+        preparation: Preparation,
     ) -> Result<Versioned<R>, Error> {
         let key = record.key();
         let id = record.id();
-        let mut is_unprepared = needs_prepare;
+        let mut is_unprepared = preparation == Preparation::Needed;
         retry_on_conflict!(describe::<R>(id.borrow()), {
             let previous = self.previous::<R>(&key, id.borrow(), at).await;
             if matches!(previous, Err(Error::NotFound { .. })) {
@@ -103,7 +125,11 @@ impl Catalog {
             }
             // Work on a copy, because a retry may find a different previous record.
             let (record, change) = self
-                .plan_replacement(record.clone(), &previous, needs_prepare)
+                .plan_replacement(
+                    record.clone(),
+                    &previous,
+                    preparation != Preparation::Skipped,
+                )
                 .await?;
             if let Some(revision) = self.commit(change).await? {
                 return Ok(self.written(record, revision).await);

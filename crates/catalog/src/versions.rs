@@ -58,6 +58,31 @@ impl Catalog {
         description: Option<String>,
         at: Option<Revision>,
     ) -> Result<WrittenRecord<PublishedVersion>, Error> {
+        self.publish_record((space, id), None, description, at)
+            .await
+    }
+
+    /// Like [`Catalog::publish`], for a record from [`Catalog::preview_update`]. The current record stays as it is.
+    ///
+    /// # Errors
+    /// Fails like [`Catalog::publish`].
+    pub async fn publish_previewed(
+        &self,
+        function: &Arc<Function>,
+        description: String,
+    ) -> Result<WrittenRecord<PublishedVersion>, Error> {
+        let name = (function.space.as_str(), function.function_id.as_str());
+        self.publish_record(name, Some(function), Some(description), None)
+            .await
+    }
+
+    async fn publish_record(
+        &self,
+        (space, id): (&str, &str),
+        previewed: Option<&Arc<Function>>,
+        description: Option<String>,
+        at: Option<Revision>,
+    ) -> Result<WrittenRecord<PublishedVersion>, Error> {
         protocol::version::check_description(description.as_deref())
             .map_err(VersionError::Invalid)?;
         let key = Function::key_of(space, id);
@@ -69,7 +94,8 @@ impl Catalog {
             if at.is_some_and(|at| at != entry.revision) {
                 return Err(Error::changed::<Function>(id));
             }
-            let function = Versioned::<Function>::expect(&entry)?.record;
+            let current = Versioned::<Function>::expect(&entry)?.record;
+            let function = previewed.map_or(current, Arc::clone);
             crate::volumes::require_publishable(&function)?;
             let last = numbers.as_ref().map_or(Ok(0), last_number)?;
             if let Some(newest) = self.stored_version(space, id, last).await?

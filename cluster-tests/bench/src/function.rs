@@ -140,7 +140,7 @@ async fn listen(host: Ipv4Addr, port: u16, work: Option<Duration>) -> anyhow::Re
     }
 }
 
-fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+pub(super) fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;

@@ -33,7 +33,7 @@ const NO_GROUPS: Reference = Reference::Own("no groups");
 
 /// In the order of the table and the chart.
 #[rustfmt::skip]
-pub(super) static HEADLINES: [Headline; 40] = [
+pub(super) static HEADLINES: [Headline; 44] = [
     row("main_traefik_c64_rps", "Main job: throughput", TRAEFIK).target(AtLeast(1.5)),
     row("main_traefik_paced_p50", "Main job: p50 at half load", TRAEFIK),
     row("main_traefik_paced_p99", "Main job: p99 at half load", TRAEFIK),
@@ -65,6 +65,10 @@ pub(super) static HEADLINES: [Headline; 40] = [
     row("capacity_4_nodes_rps", "Four nodes: throughput", Reference::Own("one node")).target(AtLeast(3.5)),
     row("capacity_haproxy_p99", "Four saturated nodes: p99", HAPROXY).target(AtMost(1.1)),
     row("capacity_slow_node_p99", "Four nodes, one of them slow: p99", HAPROXY).target(AtMost(1.0)),
+    row("overload_2x_useful", "Twice the capacity: useful responses", Reference::None).target(AtLeast(0.9)),
+    row("overload_10x_useful", "Ten times the capacity: useful responses", Reference::None).target(AtLeast(0.8)),
+    row("overload_recovery_s", "Retry storm: time until clients succeed", Reference::None).target(AtMost(5.0)),
+    row("overload_neighbour_failed", "Failed calls beside a hanging function", Reference::None).target(AtMost(0.0)),
     row("jobs_etcd_rps", "Empty jobs, etcd: throughput", BULLMQ).target(AtLeast(0.9)),
     row("jobs_etcd_200ms_rps", "Jobs of 200 ms, etcd: throughput", BULLMQ).target(AtLeast(0.95)),
     row("jobs_etcd_groups_rps", "Jobs in 1,000 groups, etcd", NO_GROUPS),

@@ -1,7 +1,7 @@
 //! One keep-alive HTTP/1.1 connection over TCP, TLS or a Unix socket, polled by its user.
 
 use std::future::{Future, poll_fn};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::pin::{Pin, pin};
 use std::task::{Context as TaskContext, Poll};
@@ -16,7 +16,7 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::UnixStream;
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
 
 use super::stream::{Stream, Tls};
 
@@ -33,6 +33,20 @@ pub(super) struct Client<S: AsyncRead + AsyncWrite> {
 impl Client<Stream> {
     pub(super) async fn connect(address: SocketAddr, tls: Option<&Tls>) -> anyhow::Result<Self> {
         Self::open(Stream::connect(address, tls).await?).await
+    }
+}
+
+impl Client<TcpStream> {
+    /// Connects from the local address `source`, without TLS.
+    pub(super) async fn connect_from(
+        source: Ipv4Addr,
+        address: SocketAddr,
+    ) -> anyhow::Result<Self> {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind((source, 0).into())?;
+        let stream = socket.connect(address).await?;
+        stream.set_nodelay(true)?;
+        Self::open(stream).await
     }
 }
 

@@ -35,6 +35,7 @@ mod main_job;
 mod native;
 mod nginx;
 mod nodes;
+mod overload;
 mod part;
 mod payload;
 mod private_names;
@@ -64,6 +65,7 @@ mod zip;
 
 pub use function::{burn, serve, serve_contained};
 pub use lambda::probe_runtime_api;
+pub use overload::serve_sleeping;
 pub use report::{Report, Row, Target, Verdict, publish};
 pub use selection::Selection;
 
@@ -209,6 +211,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&capacity::NAMES, async |report| {
         capacity::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&overload::NAMES, async |report| {
+        overload::measure(selection, report).await
     })
     .await?;
     run.part(&cold::NAMES, async |report| {

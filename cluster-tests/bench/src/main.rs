@@ -11,6 +11,7 @@ bench publish
 bench serve [--port N]
 bench burn [--port N]
 bench contained CORE
+bench sleep ADDRESS WORKERS [--port N]
 bench ask
 
 Measures Hearth and the programs that it is compared with. Prints a table, and writes it with a chart and JSON to target/bench.
@@ -30,6 +31,7 @@ publish records the last run, and writes its results into docs/internals/bench.m
 serve runs the called function, which listens on --port or $PORT. ask runs a function that polls the Runtime API of AWS Lambda, at
 $AWS_LAMBDA_RUNTIME_API, for its invocations. burn is like serve, but uses 10 ms of CPU time for each call.
 contained is like serve, for a container: it listens on all addresses, and keeps to one core.
+sleep listens on ADDRESS, and has WORKERS workers, which sleep for the number of milliseconds in the body of a request.
 ";
 
 #[tokio::main(flavor = "current_thread")]
@@ -58,6 +60,14 @@ async fn main() -> anyhow::Result<ExitCode> {
         let core = arguments.next().and_then(|core| core.parse().ok());
         let core = core.context("contained needs the number of a core")?;
         benchmark::serve_contained(port(arguments)?, core).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if arguments.next_if(|first| first == "sleep").is_some() {
+        let host = arguments.next().and_then(|host| host.parse().ok());
+        let host = host.context("sleep needs an IPv4 address")?;
+        let workers = arguments.next().and_then(|workers| workers.parse().ok());
+        let workers = workers.context("sleep needs a number of workers")?;
+        benchmark::serve_sleeping(host, port(arguments)?, workers).await?;
         return Ok(ExitCode::SUCCESS);
     }
     let (switches, options): (Vec<_>, Vec<_>) =

@@ -39,6 +39,8 @@ pub struct Report {
     pub(super) is_pgo: bool,
     rows: Vec<Row>,
     details: Vec<[String; 7]>,
+    /// Further Markdown tables, for results that do not fit into rows.
+    tables: Vec<String>,
     notes: Vec<String>,
     missing: Vec<Missing>,
     /// The directory for the files of the report.
@@ -72,6 +74,7 @@ impl Report {
             is_pgo: false,
             rows: Vec::new(),
             details: Vec::new(),
+            tables: Vec::new(),
             notes: Vec::new(),
             missing: Vec::new(),
             dir,
@@ -121,6 +124,12 @@ impl Report {
             format!("{:.1}", median_of(|sample| sample.cpu_us)),
             samples.len().to_string(),
         ]);
+    }
+
+    /// Adds a table below the rows.
+    pub(super) fn add_table<const N: usize>(&mut self, titles: [&str; N], lines: Vec<[String; N]>) {
+        self.tables
+            .push(markdown::format_table(titles, lines.into_iter()));
     }
 
     pub(super) fn note(&mut self, note: String) {
@@ -173,7 +182,9 @@ impl Report {
     }
 
     fn markdown(&self) -> String {
-        markdown::table(&self.rows, self.against.is_some())
+        let mut tables = vec![markdown::table(&self.rows, self.against.is_some())];
+        tables.extend_from_slice(&self.tables);
+        tables.join("\n")
     }
 
     fn write_verdicts(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

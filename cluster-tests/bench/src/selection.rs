@@ -10,8 +10,8 @@ use super::cell::Comparison;
 use super::headline::Headline;
 use super::{
     alias, aws, backlogs, capacity, checks, cold, costs, domain, emit, footprint, frozen,
-    group_backlog, growth, jobs, jwt, lambda, loss, main_job, native, private_names, queues,
-    registry, scale, template, tls, traces, variants, workflows, zip,
+    group_backlog, growth, jobs, jwt, lambda, loss, main_job, native, overload, private_names,
+    queues, registry, scale, template, tls, traces, variants, workflows, zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -233,6 +233,7 @@ fn names() -> Vec<String> {
         .chain(&alias::NAMES)
         .chain(&growth::NAMES)
         .chain(&capacity::NAMES)
+        .chain(&overload::NAMES)
         .chain(&traces::NAMES)
         .chain(&cold::NAMES)
         .chain(&native::NAMES)

@@ -29,7 +29,8 @@ use super::stream::Tls;
 /// It is only sent in requests and handshakes, and never resolved.
 pub(super) const HOST: &str = "bench.example.com";
 
-const IMAGE: &str = "hearth-bench-function:latest";
+/// The image of [`import_image`].
+pub(super) const IMAGE: &str = "hearth-bench-function:latest";
 
 /// The slots that `hearth up` gives an instance of a function with a domain.
 const SLOTS: u32 = 1_000;

@@ -1,4 +1,4 @@
-//! Checks slow, large, bursty and buggy workloads against every planned change and fault.
+//! Checks slow, large, bursty, overloaded and buggy workloads against every planned change and fault.
 //!
 //! Each cell is checked on two paths: through the node that runs the instances, and through its peer. Workloads that leave
 //! memory free run side by side in one cluster, and the others get their own.
@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::time::{Instant, sleep};
 
-use self::Expected::{GracePeriod, LosesRunning, RejectsJobs, Served};
+use self::Expected::{GracePeriod, KeepsCapacity, LosesRunning, RejectsJobs, Served};
 use self::deployment::Deployment;
 use self::traffic::{Entry, Observation, Traffic};
 use super::cluster::Cluster;
@@ -26,6 +26,9 @@ const TAIL_TIME: Duration = Duration::from_secs(25);
 
 /// How long a peer may keep sending calls to a node that is lost, and how long such a call may hang.
 const DETECTION_TIME: Duration = Duration::from_secs(15);
+
+/// How long after the loss of a node an instance may be missing, because it starts after those of the other workloads.
+const RESTART_TIME: Duration = Duration::from_secs(45);
 
 /// The default of `limits.websocket_grace`.
 const WEBSOCKET_GRACE: Duration = Duration::from_secs(10);
@@ -56,18 +59,18 @@ macro_rules! table {
 }
 
 table! {
-                                [LongCall,     SlowStart,    Burst,        Download,     WebSocket,    Backlog,      FanOut,       Crashes]
-    deploy:        Deploy       [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served]
-    update:        Update       [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served]
-    rollback:      Rollback     [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served]
-    alias_switch:  AliasSwitch  [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served]
-    secret_change: SecretChange [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served]
-    restart:       Restart      [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served]
-    drain:         Drain        [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served]
-    join:          Join         [Served,       Served,       Served,       Served,       Served,       Served,       Served,       Served]
-    kill:          Kill         [LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning]
-    silent_loss:   SilentLoss   [LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning]
-    store_outage:  StoreOutage  [Served,       Served,       Served,       Served,       Served,       Served,       Served,       RejectsJobs]
+                                [LongCall,     SlowStart,    Burst,        Download,     WebSocket,    Backlog,      FanOut,       Crashes,      Overload]
+    deploy:        Deploy       [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served,       KeepsCapacity]
+    update:        Update       [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served,       KeepsCapacity]
+    rollback:      Rollback     [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served,       KeepsCapacity]
+    alias_switch:  AliasSwitch  [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served,       KeepsCapacity]
+    secret_change: SecretChange [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served,       KeepsCapacity]
+    restart:       Restart      [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served,       KeepsCapacity]
+    drain:         Drain        [Served,       Served,       Served,       Served,       GracePeriod,  Served,       Served,       Served,       KeepsCapacity]
+    join:          Join         [Served,       Served,       Served,       Served,       Served,       Served,       Served,       Served,       KeepsCapacity]
+    kill:          Kill         [LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning]
+    silent_loss:   SilentLoss   [LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning, LosesRunning]
+    store_outage:  StoreOutage  [Served,       Served,       Served,       Served,       Served,       Served,       Served,       RejectsJobs,  KeepsCapacity]
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -86,6 +89,8 @@ enum Workload {
     FanOut,
     /// Batches of jobs, one of which crashes the instance.
     Crashes,
+    /// Twice the calls that the only instance can serve, from clients that give up.
+    Overload,
 }
 
 /// What happens to the functions, or to the node that runs their instances.
@@ -118,13 +123,20 @@ enum Expected {
     LosesRunning,
     /// New jobs are rejected, because they cannot be stored.
     RejectsJobs,
+    /// Clients give up or get 429, but nearly as many calls succeed as the function can serve.
+    KeepsCapacity,
 }
 
 impl Workload {
     /// How long a call may take beyond its own work.
     fn wait_max(self) -> Duration {
         Duration::from_secs(match self {
-            Self::LongCall | Self::SlowStart | Self::Burst | Self::Download | Self::WebSocket => 3,
+            Self::LongCall
+            | Self::SlowStart
+            | Self::Burst
+            | Self::Download
+            | Self::WebSocket
+            | Self::Overload => 3,
             // These calls queue for instances even without an event.
             Self::Backlog | Self::FanOut => 20,
             Self::Crashes => 90,
@@ -174,9 +186,19 @@ async fn check<const N: usize>(
     sleep(TAIL_TIME).await;
 
     let mut failures = Vec::new();
-    for (workload, path, observations) in traffic.finish().await {
+    let results = traffic.finish().await;
+    for &(workload, path, ref observations) in &results {
         let (_, expected) = cells.iter().find(|cell| cell.0 == workload).unwrap();
-        let verdict = judge(workload, *expected, &observations, event_at);
+        let verdict = judge(workload, *expected, observations, event_at).and_then(|()| {
+            if workload == Workload::Overload {
+                // The two paths compete for one slot, so only their sum is promised.
+                let paths = results.iter().filter(|result| result.0 == workload);
+                let calls: Vec<_> = paths.flat_map(|result| &result.2).collect();
+                check_capacity(*expected, &calls, event_at)
+            } else {
+                check_late_success(observations, event_at)
+            }
+        });
         let peak = cluster.instances.peak(workload.function());
         if let Err(error) = &outcome {
             failures.push(format!("{event:?}/{workload:?}/{path}: {error:#}"));
@@ -251,6 +273,9 @@ fn judge(
             (Some(error), GracePeriod) if error == traffic::CLOSED && ended >= WEBSOCKET_GRACE => {}
             (Some(error), RejectsJobs) if error.contains("store_unavailable") && is_after_event => {
             }
+            (Some(error), _)
+                if workload == Workload::Overload
+                    && (error == traffic::GAVE_UP || error.starts_with("429")) => {}
             // The memory queue of this test loses its jobs with its node, which a client cannot notice.
             (Some(_), LosesRunning) if began < DETECTION_TIME && workload == Workload::Crashes => {}
             (Some(_), LosesRunning)
@@ -260,6 +285,31 @@ fn judge(
             }
         }
     }
+    Ok(())
+}
+
+/// Checks that three quarters of the overloaded function's capacity went to clients that still waited.
+fn check_capacity(expected: Expected, calls: &[&Observation], event_at: Instant) -> Result<()> {
+    let from = if expected == LosesRunning {
+        event_at + RESTART_TIME
+    } else {
+        event_at
+    };
+    let last_began = calls.iter().map(|call| call.began).max().unwrap();
+    let period = last_began.saturating_duration_since(from);
+    let succeeded = calls
+        .iter()
+        .filter(|call| call.error.is_none() && call.began >= from)
+        .count();
+    let capacity = period.div_duration_f64(traffic::OVERLOAD_CALL);
+    ensure!(
+        succeeded as f64 > capacity * 0.75,
+        "{succeeded} calls succeeded in {period:?}, but the function can serve {capacity:.0}"
+    );
+    Ok(())
+}
+
+fn check_late_success(observations: &[Observation], event_at: Instant) -> Result<()> {
     let is_late_success = |observation: &Observation| {
         observation.error.is_none() && observation.ended > event_at + DETECTION_TIME
     };

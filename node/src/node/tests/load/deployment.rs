@@ -32,6 +32,7 @@ impl Workload {
             Self::Backlog => "backlog",
             Self::FanOut => "fan-out",
             Self::Crashes => "crashes",
+            Self::Overload => "overload",
         }
     }
 
@@ -41,11 +42,15 @@ impl Workload {
             Self::SlowStart => (20_000, 1024, 1),
             Self::Backlog | Self::FanOut => (1_000, 1024, 1),
             Self::Crashes => (1_000, 64, 16),
+            Self::Overload => (1_000, 64, 1),
         };
         let mut record = record(start_ms, memory_mb, concurrency);
         record["provider"]["env"]["BUILD"] = json!(build);
         record["provider"]["secrets"] = json!([{"name": "key", "env": "KEY"}]);
         record["delivery"] = json!({"idempotent": self == Self::Crashes});
+        if self == Self::Overload {
+            record["scaling"]["max"] = json!(1);
+        }
         record
     }
 }
@@ -133,7 +138,9 @@ impl Deployment {
             Event::SecretChange => "v1 new",
             _ => return Ok(()),
         };
-        for workload in &self.workloads {
+        // An overloaded function may reject any call.
+        let workloads = self.workloads.iter();
+        for workload in workloads.filter(|workload| **workload != Workload::Overload) {
             let fills_memory = matches!(workload, Workload::Backlog | Workload::FanOut);
             if self.event == Event::SecretChange && fills_memory {
                 // A full node has no room for replacements, so its instances serve for their start timeout of a minute.

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Workload;
@@ -23,7 +23,17 @@ use crate::node::tests::runtime::Instances;
 /// The error of a WebSocket that the node has closed with a close frame.
 pub(super) const CLOSED: &str = "the WebSocket was closed";
 
+/// The error of a call whose client has reached [`OVERLOAD_TIMEOUT`].
+pub(super) const GAVE_UP: &str = "the client gave up";
+
 const CALL_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// The length of a call of the overloaded function. Each path begins one in that time, which together is twice the capacity.
+pub(super) const OVERLOAD_CALL: Duration = Duration::from_secs(2);
+const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The overload lasts long enough to be measured after a lost instance has been replaced.
+const OVERLOAD_LENGTH_MIN: Duration = Duration::from_secs(70);
 
 const BURST_CALLS: usize = 40;
 
@@ -170,8 +180,37 @@ impl Caller {
                     .await,
                 Vec::new(),
             ),
+            Workload::Overload => (self.overload(id).await, Vec::new()),
         };
         first.into_iter().chain(second).collect()
+    }
+
+    /// Begins calls at the rate that the function can serve, from clients that give up.
+    async fn overload(&self, function: &str) -> Vec<Observation> {
+        let call_ms = u64::try_from(OVERLOAD_CALL.as_millis()).unwrap();
+        let path = format!("/sleep/{call_ms}");
+        let call = || async {
+            let began = Instant::now();
+            let calls = self.calls(1, function, &path, OVERLOAD_CALL.as_secs());
+            timeout(OVERLOAD_TIMEOUT, calls).await.unwrap_or_else(|_| {
+                vec![Observation {
+                    began,
+                    ended: Instant::now(),
+                    waited: Duration::ZERO,
+                    error: Some(GAVE_UP.to_owned()),
+                }]
+            })
+        };
+        let longer = Self {
+            entry: self.entry.clone(),
+            stop: CancellationToken::new(),
+        };
+        let stop = async {
+            sleep(OVERLOAD_LENGTH_MIN).await;
+            self.stop.cancelled().await;
+            longer.stop.cancel();
+        };
+        tokio::join!(longer.every(call_ms, call), stop).0
     }
 
     /// Begins calls at a fixed rate, whether or not the earlier ones have finished.

@@ -1,68 +1,39 @@
-//! Starts the instances of a planned change before the change is stored, so that no call waits for them. The old instances serve
-//! until then, and keep serving if the new ones fail. See docs/adr/0042.
+//! Asks all nodes for the standby instances of a planned change, until they are ready. `progress.rs` decides what each node
+//! is asked. See docs/adr/0042.
 
-use std::sync::Arc;
+use std::convert::Infallible;
 use std::time::Duration;
 
-use bytes::Bytes;
 use catalog::Reader;
 use catalog::registry::Registry;
-use cluster::PeerClient;
+use catalog::replacement::{Replacement, ReplacementError, StandbyInstances};
 use futures_util::future::join_all;
+use peer_requests::{Error as PeerError, PeerRequest, Peers, Rejection};
 use protocol::time::duration_ms;
-use protocol::{
-    Component, Deadline, Effect, ErrorCode, Failure, Function, FunctionId, InstanceKey, NodeId,
-    SecretRecord, Workload,
-};
+use protocol::{ClusterVersion, Component, Effect, ErrorCode, Failure, InstanceKey, NodeId};
 use support::Backoff;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 mod progress;
 
-use self::progress::{Progress, Verdict};
+use self::progress::{Progress, Response, Verdict};
 use crate::actor_table::ActorTable;
 use crate::executor;
 use crate::instances::Pools;
-use crate::instances::standby::{StandbyReport, StandbyRequest};
+use crate::instances::standby::{StandbyReport, StandbyState};
+use crate::requests::Standby;
 use crate::router::{PeerRoute, RouteTable};
 
-/// The prefix of a query whose rest is a JSON list of [`StandbyRequest`]s.
-const QUERY: &str = "standby ";
-
-/// Keeps a query small, even if a secret is used by hundreds of functions.
-const REQUESTS_PER_QUERY: usize = 8;
-
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size of a message with several requests. A node of version 0.2 reads no more, and the rest is a margin.
+const BATCH_BYTES_MAX: usize = peer_requests::SMALL - 4096;
 
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(250));
 
+/// How often ready instances are asked for, so that they stay.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How long a change may wait for capacity and for other starts, in addition to its own start timeout.
 const WAIT_MAX: Duration = Duration::from_mins(10);
-
-/// A record that is about to take over the calls of others.
-#[derive(Debug, Clone)]
-pub struct Replacement {
-    /// The new record or version.
-    pub function: Arc<Function>,
-    /// The new values of its secrets.
-    pub secrets: Vec<SecretRecord>,
-    /// The instance keys of the records whose calls it takes over.
-    pub replaces: Vec<InstanceKey>,
-    /// The part of those calls that it takes over, from 0 to 1.
-    pub share: f64,
-    /// Whether an instance must start even if there is none to replace.
-    pub is_required: bool,
-    /// Whether an old instance may stop first if no node has capacity for both. The change must have passed its checks.
-    pub may_stop_first: bool,
-}
-
-/// A replacement has no ready instance.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("the new version of function {function_id} is not ready: {}", failure.message)]
-pub struct ReplacementError {
-    pub function_id: FunctionId,
-    pub failure: Failure,
-}
 
 /// Starts replacements on all nodes, and handles the requests of peers that do; cheap to clone.
 #[derive(Debug, Clone)]
@@ -71,41 +42,19 @@ pub struct Replacements {
     pub(crate) registry: Reader<Registry>,
     pub(crate) pools: Reader<Pools>,
     pub(crate) routes: Reader<RouteTable>,
-    pub(crate) client: Arc<dyn PeerClient>,
+    pub(crate) peers: Peers,
     pub(crate) actor_table: ActorTable,
     /// `node.start_timeout`.
     pub(crate) start_timeout: Duration,
 }
 
-impl Replacement {
-    /// A record that takes over all calls of another.
-    pub fn new(function: Arc<Function>, replaces: InstanceKey) -> Self {
-        Self {
-            function,
-            secrets: Vec::new(),
-            replaces: vec![replaces],
-            share: 1.0,
-            is_required: false,
-            may_stop_first: true,
-        }
-    }
-
-    /// Whether a function has instances that can wait for calls beside the old ones. A worker would take real work, and volumes
-    /// cannot be mounted twice.
-    pub fn is_possible_for(function: &Function) -> bool {
-        function.is_pooled() && !Workload::of(function).is_resident()
-    }
-}
-
 impl Replacements {
     /// Whether some node has an instance of a record, as far as gossip says.
     pub fn is_running(&self, key: InstanceKey) -> bool {
-        let is_here = (self.pools.load().get(key)).is_some_and(|pool| pool.instances() > 0);
-        is_here || self.routes.load().instances(key) > 0
+        self.has_instance(None, key) || self.routes.load().instances(key) > 0
     }
 
-    /// Starts the replacements, and waits until they are ready. Returns notes for the user. The caller must store its change at
-    /// once, because the new instances stop after a few seconds otherwise.
+    /// Starts the replacements that are needed, and waits until they are ready.
     ///
     /// # Errors
     /// Fails if a replacement has no ready instance.
@@ -115,94 +64,148 @@ impl Replacements {
     pub async fn start(
         &self,
         mut replacements: Vec<Replacement>,
-    ) -> Result<Vec<String>, ReplacementError> {
-        let registry = self.registry.get();
-        replacements.retain(|replacement| {
-            let key = registry
-                .preview(&replacement.function, &replacement.secrets)
-                .key;
-            Replacement::is_possible_for(&replacement.function) && replacement.replaces != [key]
+    ) -> Result<StandbyInstances, ReplacementError> {
+        replacements.retain(|new| {
+            let preview = self.registry.load().preview(&new.function, &new.secrets);
+            new.is_required
+                || (Replacement::is_possible_for(&new.function) && new.replaces != [preview.key])
         });
         let start_timeouts = replacements
             .iter()
             .map(|replacement| replacement.function.start_timeout(self.start_timeout));
         let until = Instant::now() + start_timeouts.max().unwrap_or_default() + WAIT_MAX;
-        let mut all: Vec<_> = replacements.into_iter().map(Progress::new).collect();
-        let change = rand::random();
+        let progress = |replacement| Progress::new(replacement, self.node_id.clone());
+        let mut all: Vec<_> = replacements.into_iter().map(progress).collect();
         let mut pauses = PAUSES;
         loop {
             // Replacements that are ready are asked for too, so that their instances stay.
-            let chunks = all.chunks_mut(REQUESTS_PER_QUERY);
-            join_all(chunks.map(|chunk| self.ask_all_nodes(change, chunk))).await;
+            self.ask_all_nodes(&mut all).await;
             if !advance_all(&mut all, until)? {
-                return Ok(all.iter().filter_map(note).collect());
+                break;
             }
             pauses.sleep().await;
         }
+        Ok(StandbyInstances {
+            node: all.first().and_then(Progress::ready_node).cloned(),
+            notes: all.iter().flat_map(|done| self.notes(done)).collect(),
+            renewal: Box::pin(self.clone().renew(all)),
+        })
     }
 
-    /// Handles a peer's requests; `None` for any other query.
-    pub(crate) async fn answer(&self, query: &[u8]) -> Option<Bytes> {
-        let requests = serde_json::from_slice(query.strip_prefix(QUERY.as_bytes())?).ok()?;
-        let reports = self.ask_executor(requests).await?;
-        serde_json::to_vec(&reports).ok().map(Bytes::from)
+    /// Passes the requests of a change to this node's executor.
+    pub(crate) async fn answer(&self, request: Standby) -> Result<Vec<StandbyReport>, String> {
+        let executor = self.actor_table.executor();
+        let executor = executor.ok_or("the executor is not running")?;
+        let timeout_ms = duration_ms(Standby::KIND.timeout());
+        ractor::call_t!(executor, executor::Message::Standby, timeout_ms, request.0)
+            .map_err(|_| "the executor did not respond".to_owned())
     }
 
-    /// Updates the reports. A node that misses one query keeps its last report.
-    async fn ask_all_nodes(&self, change: u64, chunk: &mut [Progress]) {
-        let routes = self.routes.get();
-        let peers = routes.peers.values().filter(|route| route.is_usable());
-        let nodes = peers
-            .map(|route| (&route.peer.id, Some(&**route)))
-            .chain([(&self.node_id, None)]);
-        let calls = nodes.map(|(node, route)| {
-            let requests = chunk
-                .iter()
-                .map(|progress| request(change, progress, node))
-                .collect();
-            async move { (node, self.ask(route, requests).await) }
-        });
-        let responses = join_all(Vec::from_iter(calls)).await;
-        for (index, progress) in chunk.iter_mut().enumerate() {
-            let mut earlier = std::mem::take(&mut progress.reports);
-            for (node, reports) in &responses {
-                let report = reports
-                    .as_ref()
-                    .and_then(|reports| reports.get(index).cloned());
-                let report = report.or_else(|| earlier.remove(*node));
-                progress
-                    .reports
-                    .extend(report.map(|report| ((*node).clone(), report)));
-            }
+    async fn renew(self, mut all: Vec<Progress>) -> Infallible {
+        loop {
+            sleep(RENEWAL_INTERVAL).await;
+            self.ask_all_nodes(&mut all).await;
         }
     }
 
-    /// Asks a peer, or this node if there is no route.
-    async fn ask(
-        &self,
-        route: Option<&PeerRoute>,
-        requests: Vec<StandbyRequest>,
-    ) -> Option<Vec<StandbyReport>> {
-        let Some(route) = route else {
-            return self.ask_executor(requests).await;
-        };
-        let mut query = Vec::from(QUERY);
-        serde_json::to_writer(&mut query, &requests).ok()?;
-        let deadline = Deadline::at((Instant::now() + QUERY_TIMEOUT).into_std());
-        let response = self.client.query(&route.peer, query.into(), deadline).await;
-        serde_json::from_slice(&response.ok()?).ok()
+    async fn ask_all_nodes(&self, mut rest: &mut [Progress]) {
+        let mut calls = Vec::new();
+        while !rest.is_empty() {
+            let len = batch_len(rest.iter().map(Progress::request_bytes));
+            let (batch, tail) = rest.split_at_mut(len);
+            calls.push(self.ask_for_batch(batch));
+            rest = tail;
+        }
+        join_all(calls).await;
     }
 
-    async fn ask_executor(&self, requests: Vec<StandbyRequest>) -> Option<Vec<StandbyReport>> {
-        let executor = self.actor_table.executor()?;
-        ractor::call_t!(
-            executor,
-            executor::Message::Standby,
-            duration_ms(QUERY_TIMEOUT),
-            requests
-        )
-        .ok()
+    async fn ask_for_batch(&self, batch: &mut [Progress]) {
+        let routes = self.routes.get();
+        let mut calls = vec![self.ask(&self.node_id, None, batch)];
+        for (node, route) in &routes.peers {
+            calls.push(self.ask(node, Some(route), batch));
+        }
+        let mut by_node = join_all(calls).await;
+        let now = Instant::now();
+        for progress in batch {
+            let responses = by_node.iter_mut().filter_map(Iterator::next);
+            progress.update(responses, now);
+        }
     }
+
+    /// Asks a peer, or this node if there is no route. Returns a response for each replacement.
+    async fn ask(
+        &self,
+        node: &NodeId,
+        route: Option<&PeerRoute>,
+        batch: &[Progress],
+    ) -> std::vec::IntoIter<(NodeId, Response)> {
+        let requests = batch.iter().map(|progress| progress.request(node));
+        let request = Standby(requests.collect());
+        let (reports, may_respond) = match route {
+            None => (self.answer(request).await.ok(), true),
+            Some(route) if !route.is_usable() => (None, !route.state.is_draining),
+            Some(_) => match self.peers.ask(node, &request).await {
+                Ok(reports) => (Some(reports), true),
+                Err(PeerError::Rejected {
+                    rejection: Rejection::TooLarge,
+                    ..
+                }) => (None, false),
+                Err(_) => (None, true),
+            },
+        };
+        // A node of version 0.2 cannot run a `stdio` record that is not stored.
+        let is_old = route.is_some_and(|route| route.state.cluster_version < ClusterVersion::V0_3);
+        let mut reports = reports.into_iter().flatten();
+        let mut responses = Vec::new();
+        for progress in batch {
+            let replacement = &progress.replacement;
+            let response = match reports.next() {
+                Some(report) if is_old && !replacement.function.is_pooled() => {
+                    let state = StandbyState::Unable;
+                    Response::Report(StandbyReport { state, ..report })
+                }
+                Some(report) => Response::Report(report),
+                None => Response::Unheard {
+                    has_old: (replacement.replaces.iter())
+                        .any(|key| self.has_instance(route, *key)),
+                    may_respond,
+                },
+            };
+            responses.push((node.clone(), response));
+        }
+        responses.into_iter()
+    }
+
+    /// Whether a peer is known to have an instance of a record, or this node if there is no route.
+    fn has_instance(&self, route: Option<&PeerRoute>, key: InstanceKey) -> bool {
+        match route {
+            Some(route) => (route.slots(key)).is_some_and(|slots| slots.counts().instances > 0),
+            None => (self.pools.load().get(key)).is_some_and(|pool| pool.instances() > 0),
+        }
+    }
+
+    fn notes(&self, progress: &Progress) -> Vec<String> {
+        let id = &progress.replacement.function.function_id;
+        let stopped_first = progress.has_stopped_first().then(|| {
+            format!("an old instance of function {id} was stopped before its replacement started, because no node has memory for both; calls may have waited or failed")
+        });
+        let skipped = progress.skipped_nodes().map(|node| {
+            let name = self.peers.name_of(node);
+            format!("node {name} could not be asked to replace its instances of function {id}, so calls may wait for more instances to start")
+        });
+        stopped_first.into_iter().chain(skipped).collect()
+    }
+}
+
+/// How many of the first requests fit into one message. A larger request is sent alone.
+fn batch_len(sizes: impl Iterator<Item = usize>) -> usize {
+    let mut total = 0;
+    let fitting = sizes.take_while(|bytes| {
+        total += bytes;
+        total <= BATCH_BYTES_MAX
+    });
+    fitting.count().max(1)
 }
 
 /// Drops the replacements that are not needed, and returns whether any is still pending.
@@ -237,21 +240,19 @@ fn advance_all(all: &mut Vec<Progress>, until: Instant) -> Result<bool, Replacem
     Ok(is_pending)
 }
 
-fn request(change: u64, progress: &Progress, node: &NodeId) -> StandbyRequest {
-    let replacement = &progress.replacement;
-    StandbyRequest {
-        change,
-        function: Function::clone(&replacement.function),
-        secrets: replacement.secrets.clone(),
-        replaces: replacement.replaces.clone(),
-        share: replacement.share,
-        urgency: progress.urgency(node),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn note(progress: &Progress) -> Option<String> {
-    let id = &progress.replacement.function.function_id;
-    progress.has_stopped_first().then(|| {
-        format!("an old instance of function {id} was stopped before its replacement started, because no node has memory for both; calls may have waited or failed")
-    })
+    #[test]
+    fn requests_are_split_by_their_size() {
+        for (sizes, expected) in [
+            (&[300; 100][..], 100),
+            (&[9_000; 8], 6),
+            (&[70_000, 300], 1),
+            (&[300, 70_000], 1),
+        ] {
+            assert_eq!(batch_len(sizes.iter().copied()), expected, "{sizes:?}");
+        }
+    }
 }

@@ -35,7 +35,7 @@ mod state;
 
 pub use crate::instances::{
     Budget, Checkout, Journal, Kind, Launchers, Pool, PoolKind, Pools, Runs, WaitError, budget,
-    journal, pool, pool_checks, runs,
+    journal, pool, pool_checks, runs, stop_reason,
 };
 
 use crate::instances::THAW_TIMEOUT;
@@ -50,7 +50,7 @@ use crate::volumes::LocalVolumes;
 use joining::Joining;
 use placement::Routes;
 use pool_checks::PoolChecks;
-use state::{Action, Dependencies, FreezerTask, Shutdown, StartId, State};
+use state::{Action, Dependencies, FreezerTask, Shutdown, StartId, State, Turn};
 
 /// The executor's dependencies; each incarnation gets a copy.
 #[derive(Debug, Clone)]
@@ -292,120 +292,91 @@ impl Incarnation {
         let now = Instant::now();
         let routes = self.args.routes.get();
         let awaits_peers = self.args.joining.awaits_peers(routes.peers.keys(), now);
+        let site_reader = self.args.site_reader.clone();
+        let volumes = self.args.volumes.clone();
         let placement = Routes {
             routes: &routes,
-            site_reader: &self.args.site_reader,
-            volumes: &self.args.volumes,
+            site_reader: &site_reader,
+            volumes: &volumes,
             is_joining: self.args.joined_by.is_some_and(|time| now < time),
             awaits_peers,
         };
+        let mut turn = Turn::new(now, &placement);
+        self.dispatch(message, &mut turn);
+        turn.into_actions()
+    }
+
+    fn dispatch(&mut self, message: Message, turn: &mut Turn<'_>) {
+        let state = &mut self.state;
+        let launchers = &self.args.launchers;
         match message {
             Message::RegistryChanged(_) => {
-                let registry = self.args.registry.get();
-                if !self.has_registry {
-                    return Vec::new();
+                if self.has_registry {
+                    state.on_registry(&self.args.registry.get(), turn);
                 }
-                self.state.on_registry(&registry, now, &placement)
             }
-            Message::PoolChecksRequested(keys, _) => self.state.check_pools(keys, now, &placement),
-            Message::CapacityFreed(_) | Message::MemoryReclaimed => {
-                self.state.on_capacity_freed(now, &placement)
-            }
+            Message::PoolChecksRequested(keys, _) => state.check_pools(keys, turn),
+            Message::CapacityFreed(_) | Message::MemoryReclaimed => state.on_capacity_freed(turn),
             Message::SweepDue(_) => {
-                let mut actions = self.state.on_sweep(now, &placement);
-                actions.extend(
-                    self.state
-                        .freeze_idle(now, |kind| self.args.launchers.can_run(kind)),
-                );
-                actions
+                state.on_sweep(turn);
+                state.freeze_idle(|kind| launchers.can_run(kind), turn);
             }
-            Message::PeerLeaves(_) => self.state.help_peers(now, &placement),
-            Message::ReconcileDue(_) => {
-                self.list_all();
-                Vec::new()
-            }
+            Message::PeerLeaves(_) => state.on_peer_leaves(turn),
+            Message::ReconcileDue(_) => self.list_all(),
             Message::ProviderUpdated(kind, ProviderEvent::Gone(id), _) => {
-                self.state.on_instance_gone(kind, &id, now, &placement)
+                state.on_instance_gone(kind, &id, turn);
             }
-            Message::ProviderUpdated(kind, ProviderEvent::Restored, _) => {
-                self.list(kind);
-                Vec::new()
-            }
+            Message::ProviderUpdated(kind, ProviderEvent::Restored, _) => self.list(kind),
             Message::ProviderUpdated(kind, ProviderEvent::Lost, _) => {
                 // The provider has already logged this, with the reason.
                 tracing::debug!(?kind, "provider unreachable");
-                Vec::new()
             }
             Message::StartActivityChanged(id, activity) => {
-                self.state.on_start_activity(id, activity);
-                self.state.on_capacity_freed(now, &placement)
+                state.on_start_activity(id, activity);
+                state.on_capacity_freed(turn);
             }
             Message::InstanceListens(id) => {
-                self.state.on_listening(id);
-                self.state.on_capacity_freed(now, &placement)
+                state.on_listening(id);
+                state.on_capacity_freed(turn);
             }
             Message::InstanceStarted(id, result, reservation) => {
-                self.state
-                    .on_started(id, *result, reservation, now, &placement)
+                state.on_started(id, *result, reservation, turn);
             }
             Message::StartWithdrawn(id, reservation) => {
                 drop(reservation);
-                self.state.on_start_withdrawn(id, now);
-                self.state.on_capacity_freed(now, &placement)
+                state.on_start_withdrawn(id, turn);
+                state.on_capacity_freed(turn);
             }
             Message::InstanceStopped(id) => {
-                let mut actions = self.state.on_stopped(&id);
+                state.on_stopped(&id, turn);
                 // Eviction pauses while an instance stops, so blocked pools must try again now.
-                actions.extend(self.state.on_capacity_freed(now, &placement));
-                actions
+                state.on_capacity_freed(turn);
             }
             Message::InstancesListed(kind, before, result) => {
                 self.is_listing.remove(&kind);
-                on_listed(&mut self.state, kind, &before, result, now, &placement)
+                on_listed(state, kind, &before, result, turn);
             }
             Message::InstanceAdopted(kind, found, result) => {
-                self.state
-                    .on_adopted(kind, &found, result, (now, SystemTime::now()), &placement)
+                state.on_adopted(kind, &found, result, SystemTime::now(), turn);
             }
             Message::Standby(requests, reply) => {
-                let outcomes = requests.iter().map(|request| {
-                    let has_provider = self.args.launchers.can_run(Kind::of(&request.function));
-                    (self.state).on_standby_request(request, has_provider, now, &placement)
+                let reports = requests.iter().map(|request| {
+                    let has_provider = launchers.can_run(Kind::of(&request.function));
+                    state.on_standby_request(request, has_provider, turn)
                 });
-                let (reports, actions): (Vec<_>, Vec<_>) = outcomes.unzip();
                 // When the port is closed, the caller no longer waits.
-                let _ = reply.send(reports);
-                actions.into_iter().flatten().collect()
+                let _ = reply.send(reports.collect());
             }
             Message::Drain(step, reply) => {
-                let (actions, progress) = self.drain(step, now);
+                let shutdown = if self.args.volumes.is_kept_running() {
+                    Shutdown::KeepPinned
+                } else {
+                    Shutdown::StopAll
+                };
                 // When the port is closed, the caller no longer waits.
-                let _ = reply.send(progress);
-                actions
+                let _ = reply.send(state.shut_down(shutdown, step, turn));
             }
         }
-    }
-
-    fn drain(&mut self, step: DrainStep, now: Instant) -> (Vec<Action>, DrainProgress) {
-        let shutdown = if self.args.volumes.is_kept_running() {
-            Shutdown::KeepPinned
-        } else {
-            Shutdown::StopAll
-        };
-        let state = &mut self.state;
-        let (actions, remaining) = match step {
-            DrainStep::Workers => (
-                state.stop_workers(shutdown, now),
-                state.remaining_workers(shutdown),
-            ),
-            DrainStep::InOrder => (state.stop_in_order(shutdown, now), state.remaining()),
-            DrainStep::Rest => (state.on_drain(shutdown, now), state.remaining()),
-        };
-        let progress = DrainProgress {
-            remaining,
-            is_in_grace: state.is_in_grace(step, now),
-        };
-        (actions, progress)
     }
 
     fn list_all(&mut self) {
@@ -524,20 +495,17 @@ fn on_listed(
     kind: Kind,
     before: &HashSet<InstanceId>,
     result: Result<Vec<FoundInstance>, ProviderError>,
-    now: Instant,
-    placement: &Routes<'_>,
-) -> Vec<Action> {
+    turn: &mut Turn<'_>,
+) {
     state.on_listing_ended(kind);
-    let mut actions = match result {
-        Ok(found) => state.on_listed(kind, found, before, now, placement),
+    match result {
+        Ok(found) => state.on_listed(kind, found, before, turn),
         Err(error) => {
             tracing::warn!(?kind, %error, "listing instances failed, retrying at the next reconciliation");
-            Vec::new()
         }
-    };
+    }
     // Serve invocations that arrived before the first listing ended.
-    actions.extend(state.on_capacity_freed(now, placement));
-    actions
+    state.on_capacity_freed(turn);
 }
 
 #[cfg(test)]

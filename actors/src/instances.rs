@@ -12,6 +12,7 @@ pub mod pool_checks;
 mod pools;
 pub mod runs;
 pub(crate) mod standby;
+pub mod stop_reason;
 
 pub use budget::Budget;
 pub use journal::Journal;

@@ -16,6 +16,7 @@ use super::budget::Reservation;
 use super::history::History;
 use super::journal::{Entry, Journal};
 use super::pool_checks::PoolChecks;
+use super::stop_reason::StopReason;
 use crate::outlier::CallStats;
 
 mod affinity;
@@ -110,7 +111,7 @@ struct PooledInstance {
     /// The drain deadline of an instance with an old secret value.
     outdated_until: Option<Instant>,
     /// Why the instance is draining; `None` if a call failed on it or its pool was closed.
-    stop_reason: Option<&'static str>,
+    stop_reason: Option<StopReason>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -616,7 +617,7 @@ impl Slots {
 }
 
 impl PooledInstance {
-    fn drain(&mut self, reason: &'static str) {
+    fn drain(&mut self, reason: StopReason) {
         self.state = PooledInstanceState::Draining;
         self.stop_reason.get_or_insert(reason);
     }

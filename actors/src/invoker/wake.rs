@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::request_stream::CHECK_INTERVAL;
 use super::{Attempt, Invoker, Mode};
+use crate::instances::stop_reason::StopReason;
 use crate::instances::{Checkout, ConnectionHold, Pool, PoolKind, WaitError};
 use crate::router::pick::Choice;
 
@@ -96,7 +97,7 @@ impl ServerWaker {
             closing.run_until_cancelled(sleep(grace)).await;
             // The executor does not retire an instance that was started after the switch.
             if !hold.is_draining() && is_superseded(&registry, &server) {
-                hold.drain("its release was superseded");
+                hold.drain(StopReason::Superseded);
             }
         }
     }

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 
 use super::pick::MARGIN;
 use super::site::{Needs, Site, preferred, shares};
+use crate::instances::stop_reason::StopReason;
 
 /// What this node should do about one instance key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,7 +30,7 @@ pub struct Plan {
     /// Instances to start for the calls of a peer, and why.
     pub for_peer: Option<(u32, &'static str)>,
     /// Instances to stop, even busy ones, and why.
-    pub surplus: Option<(u32, &'static str)>,
+    pub surplus: Option<(u32, StopReason)>,
     /// Why a start for a call happens here; `None` without peers.
     pub why_here: Option<&'static str>,
 }
@@ -265,7 +266,7 @@ impl Cluster<'_> {
         self.room == 0 && !self.sites[0].is_leaving && !is_moving
     }
 
-    fn surplus(&self) -> Option<(u32, &'static str)> {
+    fn surplus(&self) -> Option<(u32, StopReason)> {
         let here = &self.sites[0];
         if !self.is_full() {
             return None;
@@ -274,11 +275,10 @@ impl Cluster<'_> {
         let share = self.quotas[0].max(self.min_shares[0]).max(1);
         let above_share = here.instances.saturating_sub(share);
         if self.excess > 0 {
-            let reason = "the nodes together have more instances than scaling.max";
+            let reason = StopReason::ClusterAboveMax;
             return Some((above_share.min(self.excess), reason));
         }
-        let reason =
-            "this node is short of CPU, so another node takes over its share of scaling.max";
+        let reason = StopReason::CpuShortage;
         let count_max = above_share.min(here.instances / 2);
         (here.is_saturated && here.busy > 0).then(|| (self.movable(count_max), reason))
     }

@@ -9,6 +9,7 @@ use protocol::Workload;
 use protocol::api::DrainProgress;
 use tokio::time::{Instant, sleep_until};
 
+use crate::instances::stop_reason::StopReason;
 use crate::instances::{Pool, Pools};
 use crate::router::RouteTable;
 use crate::router::plan::{Takeover, takeover};
@@ -18,8 +19,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long peers have to begin a start.
 const REACTION_TIMEOUT: Duration = Duration::from_secs(10);
-
-const REPLACED: &str = "the node is leaving, and other nodes have enough instances";
 
 /// Hands this node's functions over to its peers; cheap to clone.
 #[derive(Debug, Clone)]
@@ -120,7 +119,7 @@ impl Handoff {
             // Workers and private names stop in the order of their dependencies.
             let may_stop = Workload::of(function).takes_calls() && !function.has_private_name();
             match open.takeover {
-                Takeover::Complete if may_stop => open.pool.hand_over(REPLACED),
+                Takeover::Complete if may_stop => open.pool.hand_over(StopReason::HandedOver),
                 Takeover::Complete | Takeover::Impossible => {}
                 Takeover::Starting | Takeover::Expected => awaited.push(open),
             }

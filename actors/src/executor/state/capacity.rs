@@ -11,12 +11,15 @@ use std::time::Duration;
 use protocol::{InstanceId, InstanceKey};
 use tokio::time::Instant;
 
-use super::children::{self, Children};
+use super::children::Children;
 use super::demand::MemoryUse;
-use super::share::{Eviction, FairShare, Resources};
-use super::{InstancePlacement, Inventory, neighbours};
+use super::eviction::Eviction;
+use super::resources::Resources;
+use super::share::FairShare;
+use super::{InstancePlacement, Inventory, Turn, neighbours};
 use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
 use crate::instances::standby::Urgency;
+use crate::instances::stop_reason::StopReason;
 use crate::instances::{Budget, Kind};
 
 /// A function that uses at least `1 / OWN_SHARE` of the node's memory or instance limit evicts nothing.
@@ -24,9 +27,6 @@ const OWN_SHARE: u64 = 2;
 
 /// How long a pool that gave up an instance evicts nothing. Otherwise its backlog would take the memory back after one call.
 const YIELD_TIME: Duration = Duration::from_mins(1);
-
-const EVICTED: &str =
-    "the node is short of capacity, and this idle instance was the least valuable";
 
 #[derive(Debug)]
 pub(super) struct Capacity {
@@ -100,7 +100,7 @@ impl Capacity {
     /// Updates the memory that a pool must leave free for its nested calls. A function may always have one instance.
     pub(super) fn update_headroom(
         &self,
-        inventory: Inventory<'_>,
+        inventory: &Inventory,
         key: InstanceKey,
         placement: &dyn InstancePlacement,
     ) {
@@ -119,7 +119,7 @@ impl Capacity {
     /// Takes one instance from a pool that filled the memory before its first nested call, or before its children stopped.
     pub(super) fn evictions_for_children(
         &self,
-        inventory: Inventory<'_>,
+        inventory: &Inventory,
         key: InstanceKey,
     ) -> Vec<Eviction> {
         let budget = &self.budget;
@@ -135,18 +135,18 @@ impl Capacity {
             status.open == status.up && status.open > entry.function().scaling().min.max(1)
         });
         let is_lacking = budget.used().memory_mb + missing_mb > budget.memory_max_mb() + idle_mb;
-        let eviction = Eviction::DrainNextIdle(key, 1, children::YIELDED);
+        let eviction = Eviction::DrainNextIdle(key, 1, StopReason::ForNestedCalls);
         Vec::from_iter((can_spare && is_lacking).then_some(eviction))
     }
 
     /// Chooses what to evict so that a pool can thaw a reclaimed instance or, if it has none, start a new one.
     pub(super) fn evictions_for(
         &self,
-        inventory: Inventory<'_>,
+        inventory: &Inventory,
         for_key: InstanceKey,
-        now: Instant,
-        placement: &dyn InstancePlacement,
+        turn: &Turn<'_>,
     ) -> Vec<Eviction> {
+        let now = turn.now;
         let has_yielded = self.yielded_at.contains_key(&for_key) && inventory.present(for_key) > 0;
         if has_yielded || inventory.stops.frees_capacity_soon(now) {
             return Vec::new();
@@ -186,7 +186,7 @@ impl Capacity {
                 .iter()
                 .map(|candidate| &candidate.instance.id)
                 .collect();
-            return self.claim_share(inventory, for_key, lacking, &idle, now, placement);
+            return self.claim_share(inventory, for_key, lacking, &idle, turn);
         }
         victims(candidates, shortage)
     }
@@ -194,7 +194,7 @@ impl Capacity {
     /// Chooses idle instances to evict for a waiting command or secret check, if that frees enough.
     pub(super) fn evictions_for_one_off(
         &self,
-        inventory: Inventory<'_>,
+        inventory: &Inventory,
         now: Instant,
     ) -> Vec<Eviction> {
         let budget = &self.budget;
@@ -223,12 +223,11 @@ impl Capacity {
     /// cannot provide.
     fn claim_share(
         &self,
-        inventory: Inventory<'_>,
+        inventory: &Inventory,
         key: InstanceKey,
         lacking: Resources,
         idle: &HashSet<&InstanceId>,
-        now: Instant,
-        placement: &dyn InstancePlacement,
+        turn: &Turn<'_>,
     ) -> Vec<Eviction> {
         let entry = &inventory.pools[key];
         let function = entry.function();
@@ -238,8 +237,8 @@ impl Capacity {
         };
         let share = FairShare::new(inventory, &self.budget);
         let evictions = || {
-            (share.evictions(entry, lacking, idle, now))
-                .or_else(|| neighbours::evictions(inventory, placement, entry, lacking, idle))
+            (share.evictions(entry, lacking, idle, turn.now))
+                .or_else(|| neighbours::evictions(inventory, turn.placement, entry, lacking, idle))
                 .or_else(|| entry.standby()?.evictions(inventory, key, lacking, idle))
         };
         if is_needed && let Some(evictions) = evictions() {
@@ -251,7 +250,7 @@ impl Capacity {
     }
 
     /// The resources that a pool lacks for one more running instance; `None` if it is too large to evict others.
-    fn shortage(&self, inventory: Inventory<'_>, key: InstanceKey) -> Option<Resources> {
+    fn shortage(&self, inventory: &Inventory, key: InstanceKey) -> Option<Resources> {
         let entry = inventory.pools.get(key)?;
         let budget = &self.budget;
         let memory_mb = u64::from(entry.function().limits().memory_mb);
@@ -279,7 +278,7 @@ impl Capacity {
 
     /// The evictable instances in eviction order: quick to stop before slow, frozen before running, then least valuable
     /// first.
-    fn candidates(&self, inventory: Inventory<'_>, for_key: InstanceKey) -> Vec<Candidate> {
+    fn candidates(&self, inventory: &Inventory, for_key: InstanceKey) -> Vec<Candidate> {
         let mut candidates = Vec::new();
         let children = Children::of(inventory, self.budget.nested_calls(), for_key);
         for (key, entry) in inventory.pools.active() {
@@ -357,6 +356,8 @@ fn victims(mut candidates: Vec<Candidate>, shortage: Resources) -> Vec<Eviction>
     }
     candidates
         .into_iter()
-        .map(|victim| Eviction::DrainIfIdle(victim.key, victim.instance.id, EVICTED))
+        .map(|victim| {
+            Eviction::DrainIfIdle(victim.key, victim.instance.id, StopReason::LeastValuable)
+        })
         .collect()
 }

@@ -7,8 +7,6 @@ use protocol::{InstanceKey, Workload};
 use super::Inventory;
 use crate::instances::nested_calls::NestedCalls;
 
-pub(super) const YIELDED: &str = "the functions that it calls need its memory";
-
 /// What the nested calls of one function need on this node.
 #[derive(Debug, Default)]
 pub(super) struct Children {
@@ -19,11 +17,7 @@ pub(super) struct Children {
 }
 
 impl Children {
-    pub(super) fn of(
-        inventory: Inventory<'_>,
-        nested_calls: &NestedCalls,
-        key: InstanceKey,
-    ) -> Self {
+    pub(super) fn of(inventory: &Inventory, nested_calls: &NestedCalls, key: InstanceKey) -> Self {
         let mut children = Self::default();
         let Some(parent) = inventory.pools.get(key).map(|entry| entry.function()) else {
             return children;
@@ -35,7 +29,7 @@ impl Children {
         while !level.is_empty() {
             let mut missing_mb = 0;
             for id in std::mem::take(&mut level) {
-                let Some(child) = inventory.registry.in_service(space, &id) else {
+                let Some(child) = inventory.registry().in_service(space, &id) else {
                     continue;
                 };
                 let function = &child.function;

@@ -1,27 +1,58 @@
-//! Answers the questions that span several parts of the executor's state.
+//! This node's instances in every phase of their lives, and the steps that take them out of service.
+
+use std::sync::Arc;
 
 use catalog::registry::{Registry, Role};
-use protocol::{Function, InstanceKey};
-use tokio::time::Instant;
+use config::settings::ExecutorSettings;
+use protocol::{Function, InstanceId, InstanceKey};
 
+use super::adoption::Adoption;
+use super::known::KnownFunctions;
+use super::peers::InstancePlacement;
+use super::pools::{PoolEntry, PoolTable};
 use super::rollout::PoolView;
-use super::{Adoption, InstancePlacement, PoolEntry, PoolTable, Starts, Stops};
-use crate::instances::PoolKind;
+use super::starts::Starts;
+use super::stops::Stops;
+use super::turn::Turn;
+use crate::instances::budget::Reservation;
+use crate::instances::{Kind, PoolKind, Pools};
 
-/// A borrowed view of this node's instances in every phase of their lives.
-#[derive(Clone, Copy)]
-pub(super) struct Inventory<'a> {
-    pub(super) registry: &'a Registry,
-    pub(super) pools: &'a PoolTable,
-    pub(super) starts: &'a Starts,
-    pub(super) stops: &'a Stops,
-    pub(super) adoption: &'a Adoption,
+/// Owns the records and the instances of this node, and answers the questions that span them.
+#[derive(Debug)]
+pub(super) struct Inventory {
+    pub(super) known: KnownFunctions,
+    pub(super) pools: PoolTable,
+    pub(super) starts: Starts,
+    pub(super) stops: Stops,
+    pub(super) adoption: Adoption,
+    /// Once this is set, no instance starts or is adopted.
+    pub(super) is_shutting_down: bool,
 }
 
-impl Inventory<'_> {
+impl Inventory {
+    /// Takes over the published pools, so that restarting the executor interrupts no call.
+    pub(super) fn new(settings: &ExecutorSettings, published: &Pools) -> Self {
+        let pools = PoolTable::new(published);
+        let records = pools
+            .iter()
+            .map(|(_, entry)| Arc::clone(entry.registered()));
+        Self {
+            known: KnownFunctions::new(records.collect()),
+            pools,
+            starts: Starts::default(),
+            stops: Stops::new(settings),
+            adoption: Adoption::default(),
+            is_shutting_down: false,
+        }
+    }
+
+    pub(super) fn registry(&self) -> &Registry {
+        self.known.registry()
+    }
+
     pub(super) fn role(&self, key: InstanceKey) -> Role {
         self.pools.get(key).map_or(Role::Standalone, |entry| {
-            self.registry.role(entry.registered())
+            self.registry().role(entry.registered())
         })
     }
 
@@ -48,6 +79,12 @@ impl Inventory<'_> {
             .saturating_add(placement.instances(key))
     }
 
+    /// Whether a pool has an instance in any phase before its stop.
+    pub(super) fn has_instances(&self, key: InstanceKey) -> bool {
+        let entry = self.pools.get(key);
+        entry.is_some_and(|entry| !entry.pool_kind().is_empty()) || self.coming(key) > 0
+    }
+
     /// Whether a start or a run may own an instance that the provider lists but the pool does not.
     pub(super) fn has_unpooled_instances(&self, key: InstanceKey) -> bool {
         let pool = self.pools.get(key).map(PoolEntry::pool_kind);
@@ -69,12 +106,7 @@ impl Inventory<'_> {
     }
 
     /// Collects the facts for a rollout decision, skipping lookups that cannot affect the pool's workload.
-    pub(super) fn rollout_view(
-        &self,
-        key: InstanceKey,
-        now: Instant,
-        placement: &dyn InstancePlacement,
-    ) -> PoolView {
+    pub(super) fn rollout_view(&self, key: InstanceKey, turn: &Turn<'_>) -> PoolView {
         let Some(entry) = self
             .pools
             .get(key)
@@ -86,10 +118,10 @@ impl Inventory<'_> {
         let mut view = PoolView {
             is_single_use: entry.pool().is_none(),
             has_open_instance: entry.pool_kind().instances() > 0,
-            is_displaced: self.registry.is_displaced(function),
-            is_withdrawn: entry.is_withdrawn(now),
-            is_node_leaving: placement.is_leaving(),
-            is_node_drained: placement.is_drained(),
+            is_displaced: self.registry().is_displaced(function),
+            is_withdrawn: entry.is_withdrawn(turn.now),
+            is_node_leaving: turn.placement.is_leaving(),
+            is_node_drained: turn.placement.is_drained(),
             ..PoolView::default()
         };
         if entry.is_pinned() {
@@ -98,20 +130,15 @@ impl Inventory<'_> {
                 .active_record(&function.space, &function.function_id);
             // A restarted executor has its pools before it has a registry.
             view.has_lost_volumes =
-                self.registry.is_loaded && active.is_none_or(|record| record.key != key);
-            view.hold_reason = placement.hold_reason(function);
+                self.registry().is_loaded && active.is_none_or(|record| record.key != key);
+            view.hold_reason = turn.placement.hold_reason(function);
         }
         view
     }
 
     /// Like [`Self::rollout_view`], with the facts that only a start depends on. Finding them scans all active pools.
-    pub(super) fn start_view(
-        &self,
-        key: InstanceKey,
-        now: Instant,
-        placement: &dyn InstancePlacement,
-    ) -> PoolView {
-        let mut view = self.rollout_view(key, now, placement);
+    pub(super) fn start_view(&self, key: InstanceKey, turn: &Turn<'_>) -> PoolView {
+        let mut view = self.rollout_view(key, turn);
         let Some(entry) = self.pools.get(key) else {
             return view;
         };
@@ -122,7 +149,7 @@ impl Inventory<'_> {
             };
             view.may_have_replica = has_replica(key)
                 || self.pools_of(function).any(|(key, _)| has_replica(key))
-                || placement.may_have_copy(function);
+                || turn.placement.may_have_copy(function);
         }
         if entry.is_pinned() {
             view.are_volumes_in_use = view.has_open_instance
@@ -132,6 +159,58 @@ impl Inventory<'_> {
                 });
         }
         view
+    }
+
+    /// Drains a pool once another release has replaced it.
+    pub(super) fn retire(&mut self, key: InstanceKey, turn: &mut Turn<'_>) {
+        let role = self.role(key);
+        if self.pools[key].retire(role, turn.now) {
+            self.stop_drained(key, turn);
+        }
+    }
+
+    /// Drains a pool if its rollout requires it, and frees the volumes of a draining instance.
+    pub(super) fn roll_out(&mut self, key: InstanceKey, view: PoolView, turn: &mut Turn<'_>) {
+        let entry = &mut self.pools[key];
+        entry.apply_rollout(view, turn.now);
+        if !entry.is_pinned() {
+            return;
+        }
+        match entry.remove_lingering(turn.now) {
+            Some((id, reservation)) => self.stop(Kind::Container, key, id, reservation, turn),
+            None => self.stop_drained(key, turn),
+        }
+    }
+
+    /// Closes a pool and stops its idle instances.
+    pub(super) fn close(&mut self, key: InstanceKey, turn: &mut Turn<'_>) {
+        self.pools.close(key);
+        self.stop_drained(key, turn);
+    }
+
+    /// Stops the draining instances that have finished their calls.
+    pub(super) fn stop_drained(&mut self, key: InstanceKey, turn: &mut Turn<'_>) {
+        let Some(entry) = self.pools.get(key) else {
+            return;
+        };
+        let kind = entry.provider();
+        for (id, reservation) in entry.remove_drained(self.is_shutting_down) {
+            self.stop(kind, key, id, Some(reservation), turn);
+        }
+    }
+
+    /// Stops an instance that is not in a pool, or no longer.
+    pub(super) fn stop(
+        &mut self,
+        kind: Kind,
+        key: InstanceKey,
+        id: InstanceId,
+        reservation: Option<Reservation>,
+        turn: &mut Turn<'_>,
+    ) {
+        let function = self.pools.get(key).map(PoolEntry::function);
+        let stop = self.stops.begin(kind, function, id, reservation, turn.now);
+        turn.actions.push(stop);
     }
 
     /// The active pools of all records and versions of a function.

@@ -6,16 +6,16 @@ use std::collections::HashSet;
 
 use protocol::InstanceId;
 
-use super::share::{Eviction, Resources};
+use super::eviction::Eviction;
+use super::resources::Resources;
 use super::{InstancePlacement, Inventory, PoolEntry};
 use crate::instances::PoolKind;
-
-pub(super) const YIELDED: &str = "the node is short of capacity, and another function or version in the space needs its first instance";
+use crate::instances::stop_reason::StopReason;
 
 /// Chooses the evictions that free what the `starving` pool is `lacking` beyond the `idle` instances, for its waiting calls or a
 /// planned change. Returns `None` if it has an instance somewhere, or its neighbours cannot spare enough.
 pub(super) fn evictions(
-    inventory: Inventory<'_>,
+    inventory: &Inventory,
     placement: &dyn InstancePlacement,
     starving: &PoolEntry,
     mut lacking: Resources,
@@ -47,7 +47,7 @@ pub(super) fn evictions(
     for (key, entry) in neighbours {
         let function = entry.function();
         let kept = if is_for_calls {
-            u32::from(inventory.registry.is_protected(function) || placement.instances(key) == 0)
+            u32::from(inventory.registry().is_protected(function) || placement.instances(key) == 0)
         } else {
             // The change may still fail, so it takes only what a backlog has added.
             function.scaling().min.max(1)
@@ -82,7 +82,7 @@ fn take_from(
     instances.retain(|instance| !idle.contains(&instance.id));
     for yielded in instances
         .iter()
-        .filter(|instance| instance.stop_reason == Some(YIELDED))
+        .filter(|instance| instance.stop_reason == Some(StopReason::ForNeighbour))
     {
         take(Resources::of_instance(yielded.memory_mb));
     }
@@ -96,11 +96,15 @@ fn take_from(
         }
         // An instance with several slots is never idle during a backlog, so it must stop taking calls first.
         if instance.busy == 0 || pool.concurrency() > 1 {
-            evictions.push(Eviction::Drain(key, instance.id, YIELDED));
+            evictions.push(Eviction::Drain(key, instance.id, StopReason::ForNeighbour));
         } else {
             yielding += 1;
         }
     }
-    evictions.extend((yielding > 0).then_some(Eviction::DrainNextIdle(key, yielding, YIELDED)));
+    evictions.extend((yielding > 0).then_some(Eviction::DrainNextIdle(
+        key,
+        yielding,
+        StopReason::ForNeighbour,
+    )));
     evictions
 }

@@ -5,9 +5,8 @@ use std::time::Duration;
 use protocol::InstanceKey;
 use tokio::time::Instant;
 
-use super::{InstancePlacement, Inventory};
-
-const EVICTED: &str = "scaling.max is reached, and calls wait for another release";
+use super::{InstancePlacement, Inventory, Turn};
+use crate::instances::stop_reason::StopReason;
 
 /// How long calls wait without any instance before a busy instance of another release is drained.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -27,12 +26,8 @@ pub(super) struct SharedMax {
 
 impl SharedMax {
     /// Returns `None` if no other release competes with the pool.
-    pub(super) fn of(
-        inventory: Inventory<'_>,
-        key: InstanceKey,
-        now: Instant,
-        placement: &dyn InstancePlacement,
-    ) -> Option<Self> {
+    pub(super) fn of(inventory: &Inventory, key: InstanceKey, turn: &Turn<'_>) -> Option<Self> {
+        let Turn { now, placement, .. } = *turn;
         let others = other_releases(inventory, key);
         let own_wait = waits_without_instance(inventory, key);
         let is_overdue = own_wait.is_some_and(|since| now >= since + PATIENCE);
@@ -72,21 +67,21 @@ impl SharedMax {
     }
 
     /// Drains an instance of another release if it is this pool's turn. Returns its pool and whether it is idle.
-    pub(super) fn evict(&self, inventory: Inventory<'_>) -> Option<(InstanceKey, bool)> {
+    pub(super) fn evict(&self, inventory: &Inventory) -> Option<(InstanceKey, bool)> {
         if !self.may_evict {
             return None;
         }
         drain_one(inventory, &self.others, self.own == 0, self.is_overdue)
     }
 
-    pub(super) fn recount(&mut self, inventory: Inventory<'_>, placement: &dyn InstancePlacement) {
+    pub(super) fn recount(&mut self, inventory: &Inventory, placement: &dyn InstancePlacement) {
         self.taken = counted_in_cluster(inventory, &self.others, placement);
     }
 }
 
 /// Drains an instance of another release if `scaling.max` keeps a peer from starting one for `key`. Returns its pool.
 pub(super) fn evict_for_peer(
-    inventory: Inventory<'_>,
+    inventory: &Inventory,
     key: InstanceKey,
     placement: &dyn InstancePlacement,
 ) -> Option<InstanceKey> {
@@ -101,7 +96,7 @@ pub(super) fn evict_for_peer(
 /// Drains one instance of these pools, and returns its pool and whether it is idle. At most one busy instance drains at
 /// a time, and never a busy server, whose requests may last for minutes.
 fn drain_one(
-    inventory: Inventory<'_>,
+    inventory: &Inventory,
     keys: &[InstanceKey],
     below_min: bool,
     even_busy: bool,
@@ -121,22 +116,25 @@ fn drain_one(
                 .map(move |instance| (key, pool, instance))
         })
     };
-    if let Some((key, ..)) =
-        instances().find(|(_, pool, instance)| pool.drain_if_idle(&instance.id, EVICTED))
+    if let Some((key, ..)) = instances()
+        .find(|(_, pool, instance)| pool.drain_if_idle(&instance.id, StopReason::ReleaseNeedsMax))
     {
         return Some((key, true));
     }
-    if !even_busy || instances().any(|(.., instance)| instance.stop_reason == Some(EVICTED)) {
+    if !even_busy
+        || instances()
+            .any(|(.., instance)| instance.stop_reason == Some(StopReason::ReleaseNeedsMax))
+    {
         return None;
     }
     let (key, pool, busy) =
         instances().find(|(_, pool, instance)| instance.is_open && pool.concurrency() == 1)?;
-    pool.drain(&busy.id, EVICTED);
+    pool.drain(&busy.id, StopReason::ReleaseNeedsMax);
     Some((key, false))
 }
 
 /// The keys with which a pool shares `scaling.max`.
-fn other_releases(inventory: Inventory<'_>, key: InstanceKey) -> Vec<InstanceKey> {
+fn other_releases(inventory: &Inventory, key: InstanceKey) -> Vec<InstanceKey> {
     let Some(entry) = inventory
         .pools
         .get(key)
@@ -144,15 +142,15 @@ fn other_releases(inventory: Inventory<'_>, key: InstanceKey) -> Vec<InstanceKey
     else {
         return Vec::new();
     };
-    let registry = inventory.registry;
+    let registry = inventory.registry();
     let records = registry.records_of(entry.function());
     let sharing = records.filter(|other| other.key != key && registry.role(other).shares_max());
     sharing.map(|other| other.key).collect()
 }
 
 /// The `scaling.max` of the version in service.
-fn shared_max(inventory: Inventory<'_>, key: InstanceKey) -> u32 {
-    let registry = inventory.registry;
+fn shared_max(inventory: &Inventory, key: InstanceKey) -> u32 {
+    let registry = inventory.registry();
     let own = inventory.pools[key].function();
     let space = &own.space;
     let id = &own.function_id;
@@ -165,7 +163,7 @@ fn shared_max(inventory: Inventory<'_>, key: InstanceKey) -> u32 {
 
 /// The instances of these pools that count for `scaling.max`, here and on peers.
 fn counted_in_cluster(
-    inventory: Inventory<'_>,
+    inventory: &Inventory,
     keys: &[InstanceKey],
     placement: &dyn InstancePlacement,
 ) -> u32 {
@@ -175,7 +173,7 @@ fn counted_in_cluster(
 }
 
 /// The instances of a pool on this node, without those that only finish their calls after a switch.
-fn counted(inventory: Inventory<'_>, key: InstanceKey) -> u32 {
+fn counted(inventory: &Inventory, key: InstanceKey) -> u32 {
     let Some(entry) = inventory.pools.get(key) else {
         return 0;
     };
@@ -188,14 +186,14 @@ fn counted(inventory: Inventory<'_>, key: InstanceKey) -> u32 {
         .unwrap_or_default();
     let evicted = instances
         .iter()
-        .filter(|instance| instance.stop_reason == Some(EVICTED))
+        .filter(|instance| instance.stop_reason == Some(StopReason::ReleaseNeedsMax))
         .count();
     inventory
         .present(key)
         .saturating_add(u32::try_from(evicted).unwrap_or(u32::MAX))
 }
 
-fn waits_without_instance(inventory: Inventory<'_>, key: InstanceKey) -> Option<Instant> {
+fn waits_without_instance(inventory: &Inventory, key: InstanceKey) -> Option<Instant> {
     let since = inventory.pools.get(key)?.pool()?.waited_since();
     since.filter(|_| inventory.present(key) == 0)
 }

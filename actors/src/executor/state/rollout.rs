@@ -9,14 +9,10 @@ use std::time::Duration;
 use catalog::registry::Role;
 use protocol::{Function, RoutedWorkload, Workload};
 
+use crate::instances::stop_reason::StopReason;
+
 /// How long an instance still accepts calls after a release switches, from nodes that see the switch late and from older requests.
 const SWITCH_GRACE: Duration = Duration::from_secs(2);
-
-const DISPLACED: &str = "a release starts its next version, which must run alone";
-const NODE_LEAVES: &str = "the node is leaving, and the worker must run alone";
-const OTHER_VERSION: &str = "another version needs its volumes";
-const NODE_DRAINED: &str = "the node is drained";
-const HUNG: &str = "it fails its health check";
 
 /// The facts about a pool and its node that a rollout depends on.
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,7 +41,7 @@ pub(super) struct PoolView {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Decision {
     /// Why all instances of the pool must drain, if they must.
-    pub(super) drain: Option<&'static str>,
+    pub(super) drain: Option<StopReason>,
     pub(super) start: StartRule,
 }
 
@@ -66,21 +62,21 @@ pub(super) fn decide(workload: Workload, view: &PoolView) -> Decision {
     let is_worker = !workload.takes_calls();
     let is_exclusive = workload.is_exclusive_worker();
     let volumes_denied = if view.has_lost_volumes {
-        Some(OTHER_VERSION)
+        Some(StopReason::VolumesReassigned)
     } else if view.is_node_drained {
-        Some(NODE_DRAINED)
+        Some(StopReason::NodeDrained)
     } else {
-        view.hold_reason
+        view.hold_reason.map(StopReason::VolumesHeld)
     };
 
     let drain = if is_worker && view.is_displaced {
-        Some(DISPLACED)
+        Some(StopReason::NextVersionRunsAlone)
     } else if is_exclusive && !workload.is_pinned() && view.is_node_leaving {
-        Some(NODE_LEAVES)
+        Some(StopReason::WorkerMoves)
     } else if needs_volumes {
-        volumes_denied.or_else(|| view.is_hung.then_some(HUNG))
+        volumes_denied.or_else(|| view.is_hung.then_some(StopReason::Unhealthy))
     } else {
-        (is_exclusive && view.is_hung).then_some(HUNG)
+        (is_exclusive && view.is_hung).then_some(StopReason::Unhealthy)
     };
     let start = if needs_volumes && (view.has_open_instance || volumes_denied.is_some()) {
         StartRule::Forbidden
@@ -157,20 +153,24 @@ mod tests {
 
     #[test]
     fn workload_determines_why_a_pool_drains() {
+        const NO: Option<StopReason> = None;
+        let alone = Some(StopReason::NextVersionRunsAlone);
+        let moves = Some(StopReason::WorkerMoves);
+        let hung = Some(StopReason::Unhealthy);
+        let held = Some(StopReason::VolumesHeld("held"));
+        let drained = Some(StopReason::NodeDrained);
+        let lost = Some(StopReason::VolumesReassigned);
         for (facts, expected) in [
-            ("open in-use replica withdrawn", [""; 6]),
-            ("displaced", ["", "", DISPLACED, DISPLACED, "", DISPLACED]),
-            ("leaving", ["", "", "", NODE_LEAVES, "", ""]),
-            ("hung", ["", "", "", HUNG, HUNG, HUNG]),
-            ("held hung", ["", "", "", HUNG, "held", "held"]),
-            ("drained held", ["", "", "", "", NODE_DRAINED, NODE_DRAINED]),
-            (
-                "lost drained",
-                ["", "", "", "", OTHER_VERSION, OTHER_VERSION],
-            ),
-            ("single-use lost held", [""; 6]),
+            ("open in-use replica withdrawn", [NO; 6]),
+            ("displaced", [NO, NO, alone, alone, NO, alone]),
+            ("leaving", [NO, NO, NO, moves, NO, NO]),
+            ("hung", [NO, NO, NO, hung, hung, hung]),
+            ("held hung", [NO, NO, NO, hung, held, held]),
+            ("drained held", [NO, NO, NO, NO, drained, drained]),
+            ("lost drained", [NO, NO, NO, NO, lost, lost]),
+            ("single-use lost held", [NO; 6]),
         ] {
-            let reasons = decisions(facts).map(|decision| decision.drain.unwrap_or_default());
+            let reasons = decisions(facts).map(|decision| decision.drain);
             assert_eq!(reasons, expected, "{facts}");
         }
     }

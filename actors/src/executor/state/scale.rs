@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use crate::instances::pool::PoolStatus;
+use crate::instances::stop_reason::StopReason;
 use crate::router::plan::Plan;
-
-pub(super) const SUPERSEDED: &str = "its release is no longer in service";
 
 /// The idle timeout of an instance that was started for a workflow of an earlier release.
 const SUPERSEDED_IDLE: Duration = Duration::from_secs(5);
@@ -142,20 +141,17 @@ pub(super) fn scale_up(causes: &Causes, local: u32, max: u32, plan: &Plan) -> Sc
 
 impl IdlePolicy {
     /// Why an idle instance stops while the pool has `open` instances; `None` if it stays.
-    pub(super) fn stop_reason(&self, open: u32, idle_for: Duration) -> Option<&'static str> {
+    pub(super) fn stop_reason(&self, open: u32, idle_for: Duration) -> Option<StopReason> {
         if open > self.max {
-            return Some("more instances than scaling.max");
+            return Some(StopReason::AboveMax);
         }
         let (is_due, reason) = if self.is_superseded {
             let timeout = self.timeout.unwrap_or(SUPERSEDED_IDLE).min(SUPERSEDED_IDLE);
-            (idle_for >= timeout, SUPERSEDED)
+            (idle_for >= timeout, StopReason::Superseded)
         } else if let Some(timeout) = self.timeout {
-            (idle_for >= timeout, "idle for scaling.idleSeconds")
+            (idle_for >= timeout, StopReason::Idle)
         } else {
-            (
-                open > self.forecast,
-                "another call is too unlikely to justify the memory",
-            )
+            (open > self.forecast, StopReason::CallUnlikely)
         };
         (is_due && open > self.kept).then_some(reason)
     }

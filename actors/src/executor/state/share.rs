@@ -5,28 +5,19 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use protocol::{InstanceId, InstanceKey, Space, Workload};
+use protocol::{InstanceId, Space, Workload};
 use tokio::time::Instant;
 
+use super::eviction::Eviction;
+use super::resources::Resources;
 use super::stops::HeldCapacity;
-use super::{Inventory, PoolEntry, StartId};
-use crate::instances::pool::Transition;
+use super::{Inventory, PoolEntry};
 use crate::instances::standby::Urgency;
-use crate::instances::{Budget, Kind, PoolKind};
-
-const DISPLACED: &str = "the node is short of capacity, and this space has more than its share";
-const DISPLACED_BY_PROTECTED: &str =
-    "the node is short of capacity, and a function with volumes or scaling.min has no instance";
+use crate::instances::stop_reason::StopReason;
+use crate::instances::{Budget, PoolKind};
 
 /// How long a start is protected from eviction.
 const START_PATIENCE: Duration = Duration::from_secs(10);
-
-/// Memory and a number of instances.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Resources {
-    pub(super) memory_mb: u64,
-    pub(super) instances: u64,
-}
 
 /// An instance, stop, start or run that occupies capacity.
 struct Holder {
@@ -34,22 +25,6 @@ struct Holder {
     eviction: Option<Eviction>,
     size: Resources,
     disruption: Disruption,
-}
-
-/// One way to free capacity.
-pub(super) enum Eviction {
-    /// Reclaim the memory of a frozen instance.
-    Reclaim(Kind, Transition),
-    /// Stop an instance for the given reason, unless it has just received a call.
-    DrainIfIdle(InstanceKey, InstanceId, &'static str),
-    /// Stop an instance for the given reason, once its calls have finished.
-    Drain(InstanceKey, InstanceId, &'static str),
-    /// Stop this many instances of a pool for the given reason, whichever finish their calls first.
-    DrainNextIdle(InstanceKey, u32, &'static str),
-    /// Wait for an instance that is already stopping.
-    AwaitStop(InstanceId),
-    /// Cancel a slow start for the given reason.
-    CancelStart(StartId, &'static str),
 }
 
 /// The cost of evicting a holder, lowest first.
@@ -78,37 +53,14 @@ impl Holder {
     }
 }
 
-impl Resources {
-    pub(super) fn of_instance(memory_mb: u64) -> Self {
-        Self {
-            memory_mb,
-            instances: 1,
-        }
-    }
-
-    pub(super) fn minus(self, other: Self) -> Self {
-        Self {
-            memory_mb: self.memory_mb.saturating_sub(other.memory_mb),
-            instances: self.instances.saturating_sub(other.instances),
-        }
-    }
-
-    fn plus(self, other: Self) -> Self {
-        Self {
-            memory_mb: self.memory_mb + other.memory_mb,
-            instances: self.instances + other.instances,
-        }
-    }
-}
-
 /// Compares how much of the node each space uses.
 pub(super) struct FairShare<'a> {
-    inventory: Inventory<'a>,
+    inventory: &'a Inventory,
     budget: &'a Budget,
 }
 
 impl<'a> FairShare<'a> {
-    pub(super) fn new(inventory: Inventory<'a>, budget: &'a Budget) -> Self {
+    pub(super) fn new(inventory: &'a Inventory, budget: &'a Budget) -> Self {
         Self { inventory, budget }
     }
 
@@ -119,7 +71,7 @@ impl<'a> FairShare<'a> {
             return false;
         }
         let space = &entry.function().space;
-        let mut spaces = self.holders(&HashSet::new(), DISPLACED, now);
+        let mut spaces = self.holders(&HashSet::new(), StopReason::AboveShare, now);
         let wanted = total(&spaces.remove(space).unwrap_or_default()).plus(instance_size(entry));
         let whole = Resources {
             memory_mb: self.budget.memory_max_mb(),
@@ -138,9 +90,9 @@ impl<'a> FairShare<'a> {
         now: Instant,
     ) -> Option<Vec<Eviction>> {
         let (mut spaces, weight_min) = if self.lacks_protected_instance(entry) {
-            (self.holders(idle, DISPLACED_BY_PROTECTED, now), 0)
+            (self.holders(idle, StopReason::ForProtected, now), 0)
         } else {
-            let mut spaces = self.holders(idle, DISPLACED, now);
+            let mut spaces = self.holders(idle, StopReason::AboveShare, now);
             let own = spaces.remove(&entry.function().space).unwrap_or_default();
             (spaces, self.weight(total(&own).plus(instance_size(entry))))
         };
@@ -162,7 +114,7 @@ impl<'a> FairShare<'a> {
 
     /// Whether a protected pool has no instance. Others may have taken its memory while it restarted.
     fn lacks_protected_instance(&self, entry: &PoolEntry) -> bool {
-        self.inventory.registry.is_protected(entry.function())
+        self.inventory.registry().is_protected(entry.function())
             && self.inventory.present(entry.registered().key) == 0
     }
 
@@ -170,7 +122,7 @@ impl<'a> FairShare<'a> {
     fn holders(
         &self,
         idle: &HashSet<&InstanceId>,
-        reason: &'static str,
+        reason: StopReason,
         now: Instant,
     ) -> BTreeMap<&Space, Vec<Holder>> {
         let mut spaces: BTreeMap<&Space, Vec<Holder>> = BTreeMap::new();
@@ -207,7 +159,7 @@ impl<'a> FairShare<'a> {
         &self,
         entry: &PoolEntry,
         idle: &HashSet<&InstanceId>,
-        reason: &'static str,
+        reason: StopReason,
         now: Instant,
     ) -> Vec<Holder> {
         let key = entry.registered().key;
@@ -221,7 +173,7 @@ impl<'a> FairShare<'a> {
         // The old instance has stopped for this one, and must not take the memory back.
         let stopped_first =
             (entry.standby()).is_some_and(|standby| standby.urgency() == Urgency::StopFirst);
-        if stopped_first || self.inventory.registry.is_protected(entry.function()) {
+        if stopped_first || self.inventory.registry().is_protected(entry.function()) {
             // A draining instance still writes to its volumes, but no longer counts for `scaling.min`.
             let best = instances
                 .iter()
@@ -270,7 +222,7 @@ impl<'a> FairShare<'a> {
     /// Whether the memory of a stopping instance is kept for its successor, which has volumes. Its function must still
     /// claim that much memory, or slow stops could fill the node without counting towards any limit.
     fn is_stop_protected(&self, held: &HeldCapacity) -> bool {
-        let registry = self.inventory.registry;
+        let registry = self.inventory.registry();
         let successor = registry.active_record(&held.space, &held.function_id);
         successor.is_some_and(|successor| {
             let function = &successor.function;

@@ -5,8 +5,9 @@ use std::time::Duration;
 use catalog::registry::RegisteredFunction;
 use tokio::time::Instant;
 
-use super::InstancePlacement;
+use super::Turn;
 use crate::instances::PoolKind;
+use crate::instances::stop_reason::StopReason;
 use crate::router::plan::Plan;
 
 /// How long calls wait before a node starts more instances than its share in `scaling.max`. By then gossip has told it what the
@@ -46,9 +47,9 @@ impl Spread {
         registered: &RegisteredFunction,
         kind: &PoolKind,
         adopting: u32,
-        now: Instant,
-        placement: &dyn InstancePlacement,
+        turn: &Turn<'_>,
     ) {
+        let Turn { now, placement, .. } = *turn;
         let status = kind.status();
         let pool = match kind {
             PoolKind::Pool(pool) if status.open > 0 => pool,
@@ -70,15 +71,11 @@ impl Spread {
         pool.set_spread(placement.instances(registered.key) > 0);
         let plan = placement.plan(registered, kind, adopting);
         let surplus = if placement.is_drained() && status.waiters == 0 {
-            Some((status.open, "the node is drained"))
+            Some((status.open, StopReason::NodeDrained))
         } else if !placement.allows(registered) {
-            Some((
-                status.open,
-                "the node lacks a label of the function's placement",
-            ))
+            Some((status.open, StopReason::LabelMissing))
         } else if plan.is_in_way_of_min && !is_within(self.substituted_at, SUBSTITUTE_GRACE, now) {
-            plan.surplus
-                .or(Some((1, "scaling.min spreads to another node")))
+            plan.surplus.or(Some((1, StopReason::MinSpreads)))
         } else {
             plan.surplus
         };

@@ -7,12 +7,12 @@ use protocol::{Failure, InstanceId, InstanceKey};
 use tokio::time::Instant;
 
 use super::Inventory;
-use super::share::{Eviction, Resources};
+use super::eviction::Eviction;
+use super::resources::Resources;
 use crate::instances::standby::{StandbyRequest, StandbyState, Urgency};
+use crate::instances::stop_reason::StopReason;
 
 pub(super) const REASON: &str = "a planned change needs it before the switch";
-
-const STOPS_FIRST: &str = "its replacement does not fit beside it";
 
 /// How long after the last request the pool starts missing instances.
 const STARTS_FOR: Duration = Duration::from_secs(3);
@@ -141,7 +141,7 @@ impl Standby {
     /// not free what is `lacking` beyond the `idle` instances.
     pub(super) fn evictions(
         &self,
-        inventory: Inventory<'_>,
+        inventory: &Inventory,
         key: InstanceKey,
         mut lacking: Resources,
         idle: &HashSet<&InstanceId>,
@@ -172,7 +172,11 @@ impl Standby {
         for (old_key, instance) in old {
             if lacking != Resources::default() {
                 lacking = lacking.minus(Resources::of_instance(instance.memory_mb));
-                evictions.push(Eviction::Drain(old_key, instance.id, STOPS_FIRST));
+                evictions.push(Eviction::Drain(
+                    old_key,
+                    instance.id,
+                    StopReason::ReplacementDoesNotFit,
+                ));
             }
         }
         (lacking == Resources::default()).then_some(evictions)

@@ -4,12 +4,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use config::settings::ExecutorSettings;
-use protocol::{Function, FunctionId, InstanceId, Space};
+use protocol::{Function, FunctionId, InstanceId, Space, Workload};
 use tokio::time::Instant;
 
 use super::Action;
-use super::share::Resources;
-use super::shutdown::StopStage;
+use super::resources::Resources;
 use crate::instances::Kind;
 use crate::instances::budget::Reservation;
 
@@ -48,6 +47,31 @@ pub(super) struct HeldCapacity {
     pub(super) size: Resources,
     /// See [`Stops::is_slow`].
     pub(super) is_slow: bool,
+}
+
+/// When the instances of a function stop, relative to others in its space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum StopStage {
+    /// A worker without a private name. Nothing can connect to it, so it can stop while the node still serves requests.
+    Worker,
+    /// A function, or a server without a private name.
+    Callee,
+    /// A worker or a server with a private name.
+    Service,
+    /// A worker with a private name and volumes. Other services may use it without declaring it in `needs`.
+    Database,
+}
+
+impl StopStage {
+    pub(super) fn of(function: &Function) -> Self {
+        let workload = Workload::of(function);
+        match (function.has_private_name(), workload.takes_calls()) {
+            (true, false) if workload.is_pinned() => Self::Database,
+            (true, _) => Self::Service,
+            (false, true) => Self::Callee,
+            (false, false) => Self::Worker,
+        }
+    }
 }
 
 /// The longest grace period that counts as short. Evictions avoid instances that may need more.

@@ -4,10 +4,11 @@ use std::time::SystemTime;
 
 use protocol::{Component, Effect, ErrorCode};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::*;
 use crate::fixtures::{Echo, instance_id, journal, launched, registered, registry};
-use crate::instances::Checkout;
+use crate::instances::{Checkout, Pool};
 use crate::router::plan::Plan;
 
 mod active;
@@ -108,13 +109,58 @@ impl StateFixture {
         fixture
     }
 
+    /// Runs a handler at the fixture's time, and returns its actions.
+    fn turn(
+        &mut self,
+        placement: &dyn InstancePlacement,
+        handler: impl FnOnce(&mut State, &mut Turn<'_>),
+    ) -> Vec<Action> {
+        self.turn_at(self.now, placement, handler)
+    }
+
+    fn turn_at(
+        &mut self,
+        now: Instant,
+        placement: &dyn InstancePlacement,
+        handler: impl FnOnce(&mut State, &mut Turn<'_>),
+    ) -> Vec<Action> {
+        let mut turn = Turn::new(now, placement);
+        handler(&mut self.state, &mut turn);
+        turn.into_actions()
+    }
+
+    fn sweep(&mut self, placement: &dyn InstancePlacement) -> Vec<Action> {
+        self.turn(placement, State::on_sweep)
+    }
+
+    fn sweep_at(&mut self, now: Instant, placement: &dyn InstancePlacement) -> Vec<Action> {
+        self.turn_at(now, placement, State::on_sweep)
+    }
+
+    fn finish_stop(&mut self, id: &InstanceId) {
+        self.turn(&NOT_HOME, |state, turn| state.on_stopped(id, turn));
+    }
+
+    /// Runs a step of the shutdown. Returns its actions, and how many instances it still waits for.
+    fn shut_down(&mut self, shutdown: Shutdown, step: DrainStep) -> (Vec<Action>, usize) {
+        let mut turn = Turn::new(self.now, &NOT_HOME);
+        let progress = self.state.shut_down(shutdown, step, &mut turn);
+        (turn.into_actions(), progress.remaining)
+    }
+
+    fn set_starts_max(&mut self, starts_max: Option<usize>) {
+        self.state.dependencies.settings.starts_max = starts_max;
+        self.state.scaler = Scaler::new(self.state.dependencies.clone());
+    }
+
     fn set_registry(&mut self, records: &[&Arc<RegisteredFunction>]) -> Vec<Action> {
-        self.state
-            .on_registry(&registry(records), self.now, &NOT_HOME)
+        self.turn(&NOT_HOME, |state, turn| {
+            state.on_registry(&registry(records), turn)
+        })
     }
 
     fn pool(&self, record: &RegisteredFunction) -> Arc<Pool> {
-        Arc::clone(self.state.pools.pool(record.key).unwrap())
+        Arc::clone(self.state.inventory.pools.pool(record.key).unwrap())
     }
 
     async fn wait(&mut self, record: &RegisteredFunction, count: usize) {
@@ -138,7 +184,7 @@ impl StateFixture {
         record: &RegisteredFunction,
         placement: &FakePlacement,
     ) -> Vec<Action> {
-        self.state.check_pool(record.key, self.now, placement)
+        self.turn(placement, |state, turn| state.check_pool(record.key, turn))
     }
 
     /// Finishes a start.
@@ -151,8 +197,9 @@ impl StateFixture {
         };
         self.started += 1;
         let result = result.map(|()| launched(&format!("started-{}", self.started)));
-        self.state
-            .on_started(id, result, reservation, self.now, &NOT_HOME)
+        self.turn(&NOT_HOME, |state, turn| {
+            state.on_started(id, result, reservation, turn)
+        })
     }
 
     /// Starts the pool's first instance and returns its slot.
@@ -166,8 +213,9 @@ impl StateFixture {
     fn list(&mut self, found: Vec<FoundInstance>) -> Vec<Action> {
         let before = self.state.on_listing(Kind::Process);
         self.state.on_listing_ended(Kind::Process);
-        self.state
-            .on_listed(Kind::Process, found, &before, self.now, &NOT_HOME)
+        self.turn(&NOT_HOME, |state, turn| {
+            state.on_listed(Kind::Process, found, &before, turn)
+        })
     }
 
     fn adopt(&mut self, action: Action, is_well: bool) -> Vec<Action> {
@@ -179,13 +227,9 @@ impl StateFixture {
         } else {
             Err(failure())
         };
-        self.state.on_adopted(
-            kind,
-            &found,
-            result,
-            (self.now, SystemTime::now()),
-            &NOT_HOME,
-        )
+        self.turn(&NOT_HOME, |state, turn| {
+            state.on_adopted(kind, &found, result, SystemTime::now(), turn)
+        })
     }
 }
 
@@ -306,29 +350,23 @@ async fn only_starts_up_to_min_are_marked_as_such() {
 async fn only_home_node_keeps_min_instances() {
     let record = function(json!({"scaling": {"min": 2, "idleSeconds": 1}}));
     let mut fixture = StateFixture::new(&[&record]);
-    assert_eq!(starts(&fixture.state.on_sweep(fixture.now, &NOT_HOME)), 0);
-    let actions = fixture.state.on_sweep(
-        fixture.now,
-        &FakePlacement {
-            instances: 1,
-            is_home: true,
-        },
-    );
+    assert_eq!(starts(&fixture.sweep(&NOT_HOME)), 0);
+    let actions = fixture.sweep(&FakePlacement {
+        instances: 1,
+        is_home: true,
+    });
     assert_eq!(starts(&actions), 1, "a peer has the other");
-    for action in actions
-        .into_iter()
-        .chain(fixture.state.on_sweep(fixture.now, &HOME))
-    {
+    for action in actions.into_iter().chain(fixture.sweep(&HOME)) {
         fixture.started(action, Ok(()));
     }
     tokio::time::advance(Duration::from_secs(5)).await;
     let now = Instant::now();
     assert!(
-        fixture.state.on_sweep(now, &HOME).is_empty(),
+        fixture.sweep_at(now, &HOME).is_empty(),
         "min stays up though idle"
     );
     assert_eq!(
-        stopped(&fixture.state.on_sweep(now, &NOT_HOME)).len(),
+        stopped(&fixture.sweep_at(now, &NOT_HOME)).len(),
         2,
         "another node is the home now"
     );
@@ -338,18 +376,15 @@ async fn only_home_node_keeps_min_instances() {
 async fn instance_that_dies_at_once_is_restarted_with_backoff() {
     let record = function(json!({"scaling": {"min": 1}}));
     let mut fixture = StateFixture::new(&[&record]);
-    let start = only(fixture.state.on_sweep(fixture.now, &HOME));
+    let start = only(fixture.sweep(&HOME));
     fixture.started(start, Ok(()));
-    let actions = fixture.state.on_instance_gone(
-        Kind::Process,
-        &instance_id("started-1"),
-        fixture.now,
-        &HOME,
-    );
+    let actions = fixture.turn(&HOME, |state, turn| {
+        state.on_instance_gone(Kind::Process, &instance_id("started-1"), turn)
+    });
     assert_eq!((stopped(&actions).len(), starts(&actions)), (1, 0));
-    assert_eq!(starts(&fixture.state.on_sweep(fixture.now, &HOME)), 0);
+    assert_eq!(starts(&fixture.sweep(&HOME)), 0);
     let later = fixture.now + fixture.state.dependencies.settings.start_backoff;
-    assert_eq!(starts(&fixture.state.on_sweep(later, &HOME)), 1);
+    assert_eq!(starts(&fixture.sweep_at(later, &HOME)), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -359,20 +394,17 @@ async fn idle_instances_stop_after_idle_seconds() {
     let checkout = fixture.start_instance(&record).await;
     tokio::time::advance(Duration::from_secs(100)).await;
     assert!(
-        fixture.state.on_sweep(Instant::now(), &NOT_HOME).is_empty(),
+        fixture.sweep_at(Instant::now(), &NOT_HOME).is_empty(),
         "it is busy"
     );
     checkout.finish(true);
     let idle_since = Instant::now();
     assert!(
         fixture
-            .state
-            .on_sweep(idle_since + Duration::from_secs(59), &NOT_HOME)
+            .sweep_at(idle_since + Duration::from_secs(59), &NOT_HOME)
             .is_empty()
     );
-    let actions = fixture
-        .state
-        .on_sweep(idle_since + Duration::from_mins(1), &NOT_HOME);
+    let actions = fixture.sweep_at(idle_since + Duration::from_mins(1), &NOT_HOME);
     assert_eq!(stopped(&actions), ["started-1"]);
     assert_eq!(
         fixture.budget.used().instances,
@@ -398,17 +430,14 @@ async fn lowered_max_stops_idle_instances() {
     checkouts.truncate(2);
     fixture.set_registry(&[&function(json!({"scaling": {"max": 1}}))]);
     assert_eq!(
-        stopped(&fixture.state.on_sweep(fixture.now, &NOT_HOME)).len(),
+        stopped(&fixture.sweep(&NOT_HOME)).len(),
         1,
         "busy ones go on"
     );
     checkouts.truncate(1);
-    assert_eq!(
-        stopped(&fixture.state.on_sweep(fixture.now, &NOT_HOME)).len(),
-        1
-    );
+    assert_eq!(stopped(&fixture.sweep(&NOT_HOME)).len(), 1);
     checkouts.clear();
-    assert!(fixture.state.on_sweep(fixture.now, &NOT_HOME).is_empty());
+    assert!(fixture.sweep(&NOT_HOME).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -441,7 +470,12 @@ async fn failing_starts_are_reported_and_back_off_exponentially() {
     }
     assert_eq!(fixture.budget.used().instances, 0);
     let checkout = fixture.start_instance(&record).await;
-    assert_eq!(fixture.state.pools[record.key].backoff().failures(), 0);
+    assert_eq!(
+        fixture.state.inventory.pools[record.key]
+            .backoff()
+            .failures(),
+        0
+    );
     checkout.finish(true);
 }
 
@@ -473,22 +507,17 @@ async fn waiters_are_served_by_replacement_when_instance_dies() {
         fixture.check_pool(&record, &NOT_HOME).is_empty(),
         "max is reached"
     );
-    let actions = fixture.state.on_instance_gone(
-        Kind::Process,
-        &instance_id("started-1"),
-        fixture.now,
-        &NOT_HOME,
-    );
+    let actions = fixture.turn(&NOT_HOME, |state, turn| {
+        state.on_instance_gone(Kind::Process, &instance_id("started-1"), turn)
+    });
     assert_eq!((stopped(&actions).len(), starts(&actions)), (1, 1));
     assert!(
         fixture
-            .state
-            .on_instance_gone(
+            .turn(&NOT_HOME, |state, turn| state.on_instance_gone(
                 Kind::Process,
                 &instance_id("started-1"),
-                fixture.now,
-                &NOT_HOME
-            )
+                turn
+            ))
             .is_empty()
     );
     drop(checkout);
@@ -501,22 +530,17 @@ async fn drain_stops_idle_instances_and_waits_for_busy_ones() {
     let running = fixture.start_instance(&record).await;
     fixture.wait(&record, 1).await;
     let pending = only(fixture.check_pool(&record, &NOT_HOME));
-    assert!(
-        fixture
-            .state
-            .on_drain(Shutdown::StopAll, fixture.now)
-            .is_empty()
-    );
-    assert_eq!(fixture.state.remaining(), 2);
+    let (actions, remaining) = fixture.shut_down(Shutdown::StopAll, DrainStep::Rest);
+    assert_eq!((actions.len(), remaining), (0, 2));
     assert_eq!(stopped(&fixture.started(pending, Ok(()))), ["started-2"]);
     running.finish(true);
     assert_eq!(
         stopped(&fixture.check_pool(&record, &NOT_HOME)),
         ["started-1"]
     );
-    fixture.state.on_stopped(&instance_id("started-1"));
-    fixture.state.on_stopped(&instance_id("started-2"));
-    assert_eq!(fixture.state.remaining(), 0);
+    fixture.finish_stop(&instance_id("started-1"));
+    fixture.finish_stop(&instance_id("started-2"));
+    assert_eq!(fixture.shut_down(Shutdown::StopAll, DrainStep::Rest).1, 0);
     assert_eq!(
         stopped(&fixture.list(vec![found("late", &record, Generation(4))])),
         ["late"]
@@ -532,7 +556,7 @@ async fn restarted_executor_checks_pool_whose_request_was_lost() {
     assert!(lost.contains(&record.key));
     let restarted = State::new(fixture.state.dependencies.clone(), &fixture.state.pools());
     fixture.state = restarted;
-    assert_eq!(starts(&fixture.state.on_sweep(fixture.now, &NOT_HOME)), 1);
+    assert_eq!(starts(&fixture.sweep(&NOT_HOME)), 1);
     fixture.wait(&record, 1).await;
     assert!(
         fixture

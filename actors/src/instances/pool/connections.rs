@@ -9,6 +9,7 @@ use protocol::InstanceId;
 use tokio::time::Instant;
 
 use super::{Pool, PooledInstance, PooledInstanceState};
+use crate::instances::stop_reason::StopReason;
 
 /// Keeps an instance from counting as idle until it is dropped.
 #[derive(Debug)]
@@ -52,7 +53,7 @@ impl ConnectionHold {
     }
 
     /// Drains the instance, so that the client cannot reconnect to it.
-    pub(crate) fn drain(&self, reason: &'static str) {
+    pub(crate) fn drain(&self, reason: StopReason) {
         self.pool.drain(&self.id, reason);
     }
 }

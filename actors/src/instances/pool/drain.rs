@@ -5,12 +5,13 @@ use tokio::time::Instant;
 
 use super::{Grant, Pool, PooledInstance, PooledInstanceState};
 use crate::instances::budget::Reservation;
+use crate::instances::stop_reason::StopReason;
 
 /// Asks for whichever instances become idle first. The executor cannot pick them, because waiting calls take a free slot at once.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DrainRequest {
     count: u32,
-    reason: &'static str,
+    reason: StopReason,
     until: Instant,
 }
 
@@ -27,7 +28,7 @@ impl DrainRequest {
 
 impl Pool {
     /// Drains an instance if it is open and idle, and returns whether it did.
-    pub(crate) fn drain_if_idle(&self, id: &InstanceId, reason: &'static str) -> bool {
+    pub(crate) fn drain_if_idle(&self, id: &InstanceId, reason: StopReason) -> bool {
         let mut slots = self.slots.lock();
         let idle = |instance: &&mut PooledInstance| {
             instance.id == *id
@@ -45,7 +46,7 @@ impl Pool {
 
     /// Drains an instance, which accepts no more calls and stops when the running ones have finished. Returns whether
     /// it was not draining already.
-    pub(crate) fn drain(&self, id: &InstanceId, reason: &'static str) -> bool {
+    pub(crate) fn drain(&self, id: &InstanceId, reason: StopReason) -> bool {
         let mut slots = self.slots.lock();
         let mut instances = slots.instances.iter_mut();
         let Some(instance) = instances.find(|instance| instance.id == *id) else {
@@ -57,7 +58,7 @@ impl Pool {
     }
 
     /// Drains the next `count` instances that finish their calls, unless `until` passes first. Returns whether the request is new.
-    pub(crate) fn drain_next_idle(&self, count: u32, reason: &'static str, until: Instant) -> bool {
+    pub(crate) fn drain_next_idle(&self, count: u32, reason: StopReason, until: Instant) -> bool {
         let request = DrainRequest {
             count,
             reason,
@@ -68,14 +69,14 @@ impl Pool {
     }
 
     /// Drains all instances.
-    pub(crate) fn drain_all(&self, reason: &'static str) {
+    pub(crate) fn drain_all(&self, reason: StopReason) {
         for instance in &mut self.slots.lock().instances {
             instance.drain(reason);
         }
     }
 
     /// Drains all instances because peers serve the function now, and lets waiting invocations choose a node again.
-    pub(crate) fn hand_over(&self, reason: &'static str) {
+    pub(crate) fn hand_over(&self, reason: StopReason) {
         self.drain_all(reason);
         self.slots.lock().end_waits(|| Grant::Closed);
     }

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Checkout, Pool, PooledInstance, PooledInstanceState, Slots};
 use crate::instances::history::Step;
+use crate::instances::stop_reason::StopReason;
 
 /// The timeout for a thaw, including the wait for a pending transition. The instance is replaced if it expires.
 pub(crate) const THAW_TIMEOUT: Duration = Duration::from_secs(5);
@@ -199,7 +200,7 @@ impl Transition {
 
 impl Drop for Transition {
     fn drop(&mut self) {
-        const UNKNOWN: &str = "freezing the instance or reclaiming its memory did not finish";
+        const UNKNOWN: StopReason = StopReason::FreezeUnfinished;
         if let Some(instance) = self.pool.slots.lock().find(&self.id) {
             if let Some(frozen) = &mut instance.frozen {
                 frozen.state = match frozen.state {
@@ -213,7 +214,7 @@ impl Drop for Transition {
         }
         if !self.has_ended {
             // No thaw has begun, so the result is not set yet.
-            let _ = self.thaw.result.set(Err(UNKNOWN.into()));
+            let _ = self.thaw.result.set(Err(UNKNOWN.as_str().into()));
         }
         self.thaw.may_begin.cancel();
         // The executor may have postponed a stop because of this transition.
@@ -259,7 +260,7 @@ impl Checkout {
         if let Some(instance) = pool.slots.lock().find(id) {
             match result {
                 Ok(()) => instance.frozen = None,
-                Err(_) => instance.drain("the instance could not be thawed"),
+                Err(_) => instance.drain(StopReason::ThawFailed),
             }
         }
         if let Err(why) = result {

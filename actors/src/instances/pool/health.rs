@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::{Pool, PooledInstanceState};
 use crate::health::REQUEST_INTERVAL;
+use crate::instances::stop_reason::StopReason;
 
 /// The pause after a check that failed, until the instance counts as unhealthy.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -130,7 +131,7 @@ impl Pool {
                     (instance.state, has_suspended) = (PooledInstanceState::Suspended(now), true);
                 }
                 (PooledInstanceState::Suspended(since), true) if now >= since + SUSPENDED_FOR => {
-                    instance.drain("it fails its health check");
+                    instance.drain(StopReason::Unhealthy);
                 }
                 (PooledInstanceState::Suspended(_), false) => {
                     instance.state = PooledInstanceState::Open;

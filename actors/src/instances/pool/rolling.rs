@@ -4,6 +4,7 @@ use protocol::InstanceKey;
 use tokio::time::Instant;
 
 use super::{Pool, PooledInstance, PooledInstanceState};
+use crate::instances::stop_reason::StopReason;
 
 impl Pool {
     /// Moves the pool to another key and marks its instances as outdated, with a drain deadline of `until`.
@@ -34,7 +35,7 @@ impl Pool {
             .iter_mut()
             .find(|instance| instance.is_outdated())
         {
-            instance.drain("an instance with the new value of a secret is ready");
+            instance.drain(StopReason::SecretReplaced);
             drop(slots);
             self.request_check();
         }
@@ -44,7 +45,7 @@ impl Pool {
     pub(crate) fn drain_overdue(&self, now: Instant) {
         for instance in &mut self.slots.lock().instances {
             if instance.outdated_until.is_some_and(|until| now >= until) {
-                instance.drain("a secret changed, and no replacement was ready in time");
+                instance.drain(StopReason::SecretOverdue);
             }
         }
     }

@@ -12,6 +12,7 @@ use tokio::time::{Duration, Instant};
 use super::{FreezeState, Pool, PooledInstance, PooledInstanceState, Waiter};
 use crate::instances::budget::Reservation;
 use crate::instances::history::History;
+use crate::instances::stop_reason::StopReason;
 use crate::outlier::CallStats;
 
 /// A snapshot of a pool's counters.
@@ -63,7 +64,7 @@ pub(crate) struct InstanceStatus {
     /// The reserved memory, which is below the instance's limit if `is_reclaimed`.
     pub(crate) memory_mb: u64,
     pub(crate) is_reclaimed: bool,
-    pub(crate) stop_reason: Option<&'static str>,
+    pub(crate) stop_reason: Option<StopReason>,
 }
 
 impl PoolStatus {

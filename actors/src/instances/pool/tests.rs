@@ -116,7 +116,7 @@ impl Model {
                         .iter()
                         .any(|checkout| *checkout.instance_id() == id);
                     assert!(
-                        !(pool.drain_if_idle(&id, "idle") && is_busy),
+                        !(pool.drain_if_idle(&id, StopReason::Idle) && is_busy),
                         "a busy instance drained as idle"
                     );
                 }
@@ -298,7 +298,7 @@ fn failed_start_beside_an_instance_is_forgotten() {
     let pool = pool(1, 1);
     add(&pool, "up", None);
     pool.note_start_failure(failure());
-    assert!(pool.drain_if_idle(&instance_id("up"), "idle"));
+    assert!(pool.drain_if_idle(&instance_id("up"), StopReason::Idle));
     assert!(pool.remove(&instance_id("up")).is_some());
     assert_eq!(pool.start_failure(), None);
 }

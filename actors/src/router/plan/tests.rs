@@ -19,7 +19,10 @@ fn settle(mut sites: Vec<Site>, needs: Needs, load: impl Fn(&mut Site)) -> Vec<u
             let site = &sites[at];
             let started = plan.for_min.max(plan.for_peer.unwrap_or_default().0);
             let left = site.instances
-                - (plan.surplus.unwrap_or_default().0).max(plan.is_in_way_of_min.into());
+                - plan
+                    .surplus
+                    .map_or(0, |(count, _)| count)
+                    .max(plan.is_in_way_of_min.into());
             let is_idle = site.busy == 0 && needs.min > 0;
             started + if is_idle { left.min(plan.kept) } else { left }
         });
@@ -157,7 +160,11 @@ fn leaving_node_is_replaced_for_its_calls() {
 fn instances_beyond_max_stop_except_the_last_of_a_node() {
     let needs = Needs { max: 4, ..NEEDS };
     let sites = with_instances(2.0, &[4, 2, 1]);
-    let surplus = |at| plan_of(at, &sites, &needs).surplus.unwrap_or_default().0;
+    let surplus = |at| {
+        plan_of(at, &sites, &needs)
+            .surplus
+            .map_or(0, |(count, _)| count)
+    };
     assert_eq!([0, 1, 2].map(surplus), [2, 0, 0]);
 }
 

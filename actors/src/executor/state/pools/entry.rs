@@ -15,9 +15,10 @@ use crate::executor::state::scale::{self, Causes, IdlePolicy, Queue, ScaleUp};
 use crate::executor::state::spread::Spread;
 use crate::executor::state::standby::Standby;
 use crate::executor::state::timers::{ReleaseTimers, StopFirstTimers};
-use crate::executor::state::{Action, InstancePlacement};
+use crate::executor::state::{Action, InstancePlacement, Turn};
 use crate::instances::budget::Reservation;
 use crate::instances::history::Step;
+use crate::instances::stop_reason::StopReason;
 use crate::instances::{Kind, Pool, PoolKind};
 use crate::router::plan::Plan;
 
@@ -347,7 +348,8 @@ impl PoolEntry {
     }
 
     /// Suspends unhealthy instances, or returns them to service.
-    pub(crate) fn apply_health(&mut self, now: Instant, placement: &dyn InstancePlacement) {
+    pub(crate) fn apply_health(&mut self, turn: &Turn<'_>) {
+        let Turn { now, placement, .. } = *turn;
         let Some(pool) = self.pool() else {
             return;
         };
@@ -368,7 +370,7 @@ impl PoolEntry {
         let delay = rollout::retirement_delay(self.function());
         let is_due = self.release.poll_retirement(role, delay, now);
         if is_due {
-            pool.drain_all(scale::SUPERSEDED);
+            pool.drain_all(StopReason::Superseded);
             self.standby = None;
         }
         is_due
@@ -412,26 +414,16 @@ impl PoolEntry {
         }
     }
 
-    pub(crate) fn rebalance(
-        &mut self,
-        adopting: u32,
-        now: Instant,
-        placement: &dyn InstancePlacement,
-    ) {
+    pub(crate) fn rebalance(&mut self, adopting: u32, turn: &Turn<'_>) {
         if self.is_current && self.standby.is_none() {
             self.spread
-                .rebalance(&self.registered, &self.pool, adopting, now, placement);
+                .rebalance(&self.registered, &self.pool, adopting, turn);
         }
     }
 
     /// Drains the idle instances that the pool no longer needs.
-    pub(crate) fn drain_idle(
-        &mut self,
-        role: Role,
-        adopting: u32,
-        now: Instant,
-        placement: &dyn InstancePlacement,
-    ) {
+    pub(crate) fn drain_idle(&mut self, role: Role, adopting: u32, turn: &Turn<'_>) {
+        let Turn { now, placement, .. } = *turn;
         let is_awaited = self.release.poll_awaited(role, now);
         let Some(pool) = self.pool() else {
             return;
@@ -469,9 +461,9 @@ impl PoolEntry {
             return Vec::new();
         };
         let usual_reason = match (is_shutdown, self.is_current) {
-            (true, _) => "the node shuts down",
-            (false, false) => "the function was replaced or deleted",
-            (false, true) => "a call on the instance failed or was cancelled",
+            (true, _) => StopReason::Shutdown,
+            (false, false) => StopReason::RecordChanged,
+            (false, true) => StopReason::CallFailed,
         };
         let mut removed = Vec::new();
         for instance in pool
@@ -484,7 +476,7 @@ impl PoolEntry {
             if let Some(reservation) = pool.remove(&instance.id) {
                 let reason = instance.stop_reason.unwrap_or(usual_reason);
                 pool.history()
-                    .record(Step::Stop, Some(&instance.id), reason);
+                    .record(Step::Stop, Some(&instance.id), reason.as_str());
                 removed.push((instance.id, reservation));
             }
         }

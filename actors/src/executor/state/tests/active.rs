@@ -8,7 +8,12 @@ impl StateFixture {
         let published: BTreeSet<_> = pools.active().map(|(key, ..)| key).collect();
         assert_eq!(
             published,
-            self.state.pools.active().map(|(key, _)| key).collect()
+            self.state
+                .inventory
+                .pools
+                .active()
+                .map(|(key, _)| key)
+                .collect()
         );
         published.into_iter().collect()
     }
@@ -16,8 +21,8 @@ impl StateFixture {
     /// Sweeps after some time, and completes the stops.
     fn sweep_after(&mut self, seconds: u64) {
         self.now += Duration::from_secs(seconds);
-        for id in stopped(&self.state.on_sweep(self.now, &NOT_HOME)) {
-            self.state.on_stopped(&instance_id(&id));
+        for id in stopped(&self.sweep(&NOT_HOME)) {
+            self.finish_stop(&instance_id(&id));
         }
     }
 }
@@ -29,9 +34,9 @@ async fn change_among_many_functions_touches_only_its_pools() {
         .collect();
     let mut all = registry(&records.iter().collect::<Vec<_>>());
     let mut fixture = StateFixture::new(&[]);
-    fixture.state.on_registry(&all, fixture.now, &NOT_HOME);
+    fixture.turn(&NOT_HOME, |state, turn| state.on_registry(&all, turn));
     fixture.sweep_after(1);
-    assert!(fixture.active().is_empty() && fixture.state.pools.unswept().is_empty());
+    assert!(fixture.active().is_empty() && fixture.state.inventory.pools.unswept().is_empty());
     assert!(fixture.state.take_pool_changes());
     fixture.sweep_after(1);
     assert!(!fixture.state.take_pool_changes());
@@ -39,13 +44,16 @@ async fn change_among_many_functions_touches_only_its_pools() {
     let before = fixture.state.pools();
     let new = registered("f7", &json!({"limits": {"memoryMb": 64}}));
     all.functions.insert(Arc::clone(&new));
-    fixture.state.on_registry(&all, fixture.now, &NOT_HOME);
-    assert_eq!(fixture.state.pools.unswept(), &BTreeSet::from([new.key]));
+    fixture.turn(&NOT_HOME, |state, turn| state.on_registry(&all, turn));
+    assert_eq!(
+        fixture.state.inventory.pools.unswept(),
+        &BTreeSet::from([new.key])
+    );
     fixture.sweep_after(1);
     let after = fixture.state.pools();
     assert_eq!(after.pools.changes_since(&before.pools).len(), 2);
     assert!(after.get(records[7].key).is_none() && after.get(new.key).is_some());
-    assert_eq!(fixture.state.pools.history_count(), records.len());
+    assert_eq!(fixture.state.inventory.pools.history_count(), records.len());
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,15 +86,18 @@ async fn pool_is_active_while_its_function_has_a_minimum() {
     assert!(fixture.active().is_empty());
     fixture.set_registry(&[]);
     fixture.sweep_after(1);
-    assert_eq!(fixture.state.pools.iter().count(), 0);
-    assert_eq!(fixture.state.pools.history_count(), 0);
+    assert_eq!(fixture.state.inventory.pools.iter().count(), 0);
+    assert_eq!(fixture.state.inventory.pools.history_count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_run_of_an_idle_function_activates_its_pool() {
     let record = function(json!({"provider": {"command": ["run"], "contract": "stdio"}}));
     let mut fixture = StateFixture::new(&[&record]);
-    let PoolKind::Runs(runs) = fixture.state.pools[record.key].pool_kind().clone() else {
+    let PoolKind::Runs(runs) = fixture.state.inventory.pools[record.key]
+        .pool_kind()
+        .clone()
+    else {
         panic!("the function has no runs")
     };
     for _ in 0..2 {
@@ -94,7 +105,7 @@ async fn each_run_of_an_idle_function_activates_its_pool() {
         let permit = runs.permit(until).await.unwrap();
         let checks = fixture.state.dependencies.pool_checks.next();
         let keys = tokio::time::timeout_at(until, checks).await.unwrap();
-        fixture.state.check_pools(keys, fixture.now, &NOT_HOME);
+        fixture.turn(&NOT_HOME, |state, turn| state.check_pools(keys, turn));
         fixture.sweep_after(1);
         assert_eq!(fixture.active(), [record.key]);
         drop(permit);

@@ -82,18 +82,10 @@ async fn no_instance_starts_before_first_listing() {
     assert!(fixture.check_pool(&record, &NOT_HOME).is_empty());
     fixture.state.on_listing_ended(Kind::Process);
     let found = vec![found("warm", &record, Generation(4))];
-    let adopt =
-        only(
-            fixture
-                .state
-                .on_listed(Kind::Process, found, &before, fixture.now, &NOT_HOME),
-        );
-    assert!(
-        fixture
-            .state
-            .on_capacity_freed(fixture.now, &NOT_HOME)
-            .is_empty()
-    );
+    let adopt = only(fixture.turn(&NOT_HOME, |state, turn| {
+        state.on_listed(Kind::Process, found, &before, turn)
+    }));
+    assert!(fixture.turn(&NOT_HOME, State::on_capacity_freed).is_empty());
     fixture.adopt(adopt, true);
     assert_eq!(
         fixture
@@ -153,8 +145,12 @@ async fn instance_started_during_listing_is_not_considered_lost() {
     fixture.started(start, Ok(()));
     assert!(
         fixture
-            .state
-            .on_listed(Kind::Process, Vec::new(), &before, fixture.now, &NOT_HOME)
+            .turn(&NOT_HOME, |state, turn| state.on_listed(
+                Kind::Process,
+                Vec::new(),
+                &before,
+                turn
+            ))
             .is_empty()
     );
     assert_eq!(fixture.pool(&record).status().up, 1);
@@ -179,14 +175,14 @@ async fn busy_slots_of_adopted_instance_free_after_timeout() {
     let adopt = only(fixture.list(vec![found("warm", &record, Generation(4))]));
     fixture.adopt(adopt, true);
     fixture.wait(&record, 1).await;
-    fixture.state.on_sweep(Instant::now(), &NOT_HOME);
+    fixture.sweep_at(Instant::now(), &NOT_HOME);
     assert_eq!(
         fixture.pool(&record).status().waiters,
         1,
         "a call of the last generation may still run"
     );
     tokio::time::advance(Duration::from_secs(5)).await;
-    fixture.state.on_sweep(Instant::now(), &NOT_HOME);
+    fixture.sweep_at(Instant::now(), &NOT_HOME);
     assert_eq!(
         fixture
             .waits

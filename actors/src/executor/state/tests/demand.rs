@@ -9,7 +9,7 @@ fn sweep_until(fixture: &mut StateFixture, until: Instant) -> (usize, usize) {
     let mut total = (0, 0);
     while fixture.now < until {
         fixture.now += Duration::from_secs(1);
-        let mut actions = fixture.state.on_sweep(fixture.now, &NOT_HOME);
+        let mut actions = fixture.sweep(&NOT_HOME);
         total.0 += starts(&actions);
         total.1 += stopped(&actions).len();
         let is_start = |action: &mut Action| matches!(action, Action::Start { .. });
@@ -17,7 +17,7 @@ fn sweep_until(fixture: &mut StateFixture, until: Instant) -> (usize, usize) {
             fixture.started(start, Ok(()));
         }
         for id in stopped(&actions) {
-            fixture.state.on_stopped(&instance_id(&id));
+            fixture.finish_stop(&instance_id(&id));
         }
     }
     total
@@ -76,13 +76,13 @@ async fn lost_instance_is_not_started_again_without_a_call() {
     let mut fixture = StateFixture::new(&[&record]);
     call(&mut fixture, &record).await;
     fixture.now += Duration::from_secs(1);
-    assert!(fixture.state.on_sweep(fixture.now, &NOT_HOME).is_empty());
+    assert!(fixture.sweep(&NOT_HOME).is_empty());
     let id = instance_id("started-1");
-    let actions = fixture
-        .state
-        .on_instance_gone(Kind::Process, &id, fixture.now, &NOT_HOME);
+    let actions = fixture.turn(&NOT_HOME, |state, turn| {
+        state.on_instance_gone(Kind::Process, &id, turn)
+    });
     assert_eq!((stopped(&actions).len(), starts(&actions)), (1, 0));
-    fixture.state.on_stopped(&id);
+    fixture.finish_stop(&id);
     let later = fixture.now + Duration::from_secs(100);
     assert_eq!(sweep_until(&mut fixture, later), (0, 0));
 }

@@ -27,9 +27,9 @@ async fn longest_idle_instance_above_min_is_evicted() {
         "room is on its way"
     );
     drop(actions);
-    fixture.state.on_stopped(&instance_id("started-2"));
+    fixture.finish_stop(&instance_id("started-2"));
     assert_eq!(
-        starts(&fixture.state.on_capacity_freed(fixture.now, &NOT_HOME)),
+        starts(&fixture.turn(&NOT_HOME, State::on_capacity_freed)),
         1
     );
 }
@@ -42,12 +42,9 @@ async fn instance_that_does_not_stop_does_not_block_eviction() {
     let mut fixture = StateFixture::with_budget(&[&stuck, &idle, &wanted], 256);
     fixture.start_instance(&stuck).await.finish(true);
     fixture.start_instance(&idle).await.finish(true);
-    let stopping = fixture.state.on_instance_gone(
-        Kind::Process,
-        &instance_id("started-1"),
-        fixture.now,
-        &NOT_HOME,
-    );
+    let stopping = fixture.turn(&NOT_HOME, |state, turn| {
+        state.on_instance_gone(Kind::Process, &instance_id("started-1"), turn)
+    });
     fixture.wait(&wanted, 1).await;
     assert!(fixture.check_pool(&wanted, &NOT_HOME).is_empty());
     fixture.now += STOP_TIMEOUT;
@@ -99,7 +96,7 @@ async fn instance_with_fewest_expected_calls_is_evicted() {
     fixture.start_instance(&often).await.finish(true);
     for call in 0..30 {
         fixture.now += Duration::from_secs(10);
-        fixture.state.on_sweep(fixture.now, &NOT_HOME);
+        fixture.sweep(&NOT_HOME);
         match call {
             20 => fixture.start_instance(&once).await.finish(true),
             25.. => {}
@@ -142,7 +139,7 @@ async fn idle_instance_gives_way_to_a_command() {
     };
     let reserving = budget.reserve_one_off(InstanceKey::hash([b"command".as_slice()]), request);
     let sweeping = async {
-        let actions = fixture.state.on_sweep(fixture.now, &NOT_HOME);
+        let actions = fixture.sweep(&NOT_HOME);
         assert_eq!(stopped(&actions), ["started-1"]);
     };
     let (reserved, ()) = tokio::join!(biased; reserving, sweeping);

@@ -18,7 +18,7 @@ async fn start_permit_goes_to_longest_waiting_pool() {
     others.sort_by_key(|record| std::cmp::Reverse(record.key));
     let known: Vec<_> = others.iter().chain([&first]).collect();
     let mut fixture = StateFixture::new(&known);
-    fixture.state.dependencies.settings.starts_max = Some(1);
+    fixture.set_starts_max(Some(1));
     fixture.wait(&first, 1).await;
     let mut start = only(fixture.check_pool(&first, &NOT_HOME));
     for record in &others {
@@ -41,13 +41,13 @@ async fn longest_waiting_of_requested_pools_starts_first() {
     for first_waits in [true, false] {
         let records = ["a", "b"].map(|id| registered(id, &json!({})));
         let mut fixture = StateFixture::new(&records.iter().collect::<Vec<_>>());
-        fixture.state.dependencies.settings.starts_max = Some(1);
+        fixture.set_starts_max(Some(1));
         let (early, late) = if first_waits { (0, 1) } else { (1, 0) };
         fixture.wait(&records[early], 1).await;
         tokio::time::advance(Duration::from_millis(1)).await;
         fixture.wait(&records[late], 1).await;
         let keys = records.iter().map(|record| record.key).collect();
-        let actions = fixture.state.check_pools(keys, fixture.now, &NOT_HOME);
+        let actions = fixture.turn(&NOT_HOME, |state, turn| state.check_pools(keys, turn));
         assert_eq!(started_key(&actions), [records[early].key]);
     }
 }
@@ -57,7 +57,7 @@ async fn failed_start_frees_its_permit_while_another_awaits_its_health_check() {
     let web = registered("web", &json!({"limits": {"concurrency": 1}}));
     let other = registered("other", &json!({}));
     let mut fixture = StateFixture::new(&[&web, &other]);
-    fixture.state.dependencies.settings.starts_max = Some(1);
+    fixture.set_starts_max(Some(1));
     fixture.wait(&web, 2).await;
     let listening = only(fixture.check_pool(&web, &NOT_HOME));
     fixture.state.on_listening(start_id(&listening));
@@ -73,8 +73,8 @@ async fn failed_start_frees_its_permit_while_another_awaits_its_health_check() {
 async fn start_takes_its_permit_back_when_it_uses_the_cpu_again() {
     let web = registered("web", &json!({"limits": {"concurrency": 1}}));
     let mut fixture = StateFixture::new(&[&web]);
-    fixture.state.dependencies.settings.starts_max = None;
     fixture.state.dependencies.cpu_bound_kinds = vec![Kind::Process];
+    fixture.set_starts_max(None);
     fixture.wait(&web, 4).await;
     let starts = fixture.check_pool(&web, &NOT_HOME);
     assert_eq!(starts.len(), 2);

@@ -9,11 +9,14 @@ async fn checked_instance_stays_until_the_alias_of_its_release_can_have_arrived(
     let record = registered("f", &json!({"scaling": {"idleSeconds": 1}}));
     let mut fixture = StateFixture::new(&[&record]);
     fixture.start_instance(&record).await.finish(true);
-    let state = &mut fixture.state;
     let now = fixture.now;
-    state.pools[record.key].drain_idle(Role::Candidate, 0, now, &NOT_HOME);
+    fixture.state.inventory.pools[record.key].drain_idle(
+        Role::Candidate,
+        0,
+        &Turn::new(now, &NOT_HOME),
+    );
     for (seconds, expected) in [(5, 0), (11, 1)] {
-        let actions = state.on_sweep(now + Duration::from_secs(seconds), &NOT_HOME);
+        let actions = fixture.sweep_at(now + Duration::from_secs(seconds), &NOT_HOME);
         assert_eq!(stopped(&actions).len(), expected, "after {seconds} s");
     }
 }
@@ -23,7 +26,7 @@ async fn instance_that_waits_for_its_health_check_lets_others_start() {
     let web = registered("web", &json!({}));
     let other = registered("other", &json!({}));
     let mut fixture = StateFixture::new(&[&web, &other]);
-    fixture.state.dependencies.settings.starts_max = Some(1);
+    fixture.set_starts_max(Some(1));
     fixture.wait(&web, 1).await;
     let warming = only(fixture.check_pool(&web, &NOT_HOME));
     fixture.wait(&other, 1).await;
@@ -31,6 +34,6 @@ async fn instance_that_waits_for_its_health_check_lets_others_start() {
     fixture.state.on_listening(start_id(&warming));
     assert_eq!(starts(&fixture.check_pool(&other, &NOT_HOME)), 1);
     fixture.started(warming, Ok(()));
-    let pending = [web.key, other.key].map(|key| fixture.state.starts.count(key));
+    let pending = [web.key, other.key].map(|key| fixture.state.inventory.starts.count(key));
     assert_eq!(pending, [0, 1]);
 }

@@ -49,8 +49,8 @@ async fn replaced_function_never_mixes_old_and_new_instances() {
     assert_eq!(started_keys(&actions), [new.key]);
     running.finish(true);
     assert_eq!(stopped(&fixture.check_pool(&old, &NOT_HOME)), ["started-1"]);
-    fixture.state.on_stopped(&instance_id("started-2"));
-    fixture.state.on_stopped(&instance_id("started-1"));
+    fixture.finish_stop(&instance_id("started-2"));
+    fixture.finish_stop(&instance_id("started-1"));
     assert!(!fixture.state.pools().pools.contains_key(&old.key));
 }
 
@@ -89,7 +89,7 @@ async fn new_record_gets_an_instance_where_the_old_one_had_some() {
     assert_eq!(started_keys(&actions), [new.key]);
     finish_start(&mut fixture, actions, Err(failure()));
     let later = fixture.now + Duration::from_hours(1);
-    let actions = fixture.state.on_sweep(later, &NOT_HOME);
+    let actions = fixture.sweep_at(later, &NOT_HOME);
     assert_eq!(started_keys(&actions), [], "one that fails is not retried");
 }
 
@@ -114,7 +114,7 @@ async fn instance_of_new_record_stays_when_calls_are_likely() {
     let actions = fixture.set_registry(&[&new]);
     finish_start(&mut fixture, actions, Ok(()));
     fixture.now += Duration::from_secs(1);
-    let actions = fixture.state.on_sweep(fixture.now, &NOT_HOME);
+    let actions = fixture.sweep(&NOT_HOME);
     assert_eq!(stopped(&actions), [""; 0]);
 }
 
@@ -140,10 +140,19 @@ async fn change_of_all_versions_restarts_only_the_one_that_ran() {
     let keys = [1, 3, 2].map(|number| {
         let changed = version(number, 64);
         let state = &mut fixture.state;
-        assert!(state.pools.set_record(&changed, &state.dependencies));
+        assert!(
+            state
+                .inventory
+                .pools
+                .set_record(&changed, &state.dependencies)
+        );
         changed.key
     });
-    fixture.state.pools.inherit_demand(&keys);
-    let starts_ahead = keys.map(|key| fixture.state.pools[key].demand().wants_replacement());
+    fixture.state.inventory.pools.inherit_demand(&keys);
+    let starts_ahead = keys.map(|key| {
+        fixture.state.inventory.pools[key]
+            .demand()
+            .wants_replacement()
+    });
     assert_eq!(starts_ahead, [false, false, true]);
 }

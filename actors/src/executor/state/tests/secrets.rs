@@ -97,7 +97,7 @@ async fn old_secret_is_out_of_use_after_the_start_timeout() {
     fixture.started(start, Err(failure()));
     for (seconds, expected) in [(89, 0), (90, 1)] {
         let now = fixture.now + Duration::from_secs(seconds);
-        let actions = fixture.state.on_sweep(now, &NOT_HOME);
+        let actions = fixture.sweep_at(now, &NOT_HOME);
         assert_eq!(stopped(&actions).len(), expected, "after {seconds} s");
     }
 }

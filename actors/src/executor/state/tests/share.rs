@@ -18,8 +18,8 @@ impl StateFixture {
                 } => {
                     stops += 1;
                     drop(reservation);
-                    self.state.on_stopped(&id);
-                    actions.extend(self.state.on_capacity_freed(self.now, &HOME));
+                    self.finish_stop(&id);
+                    actions.extend(self.turn(&HOME, State::on_capacity_freed));
                 }
                 _ => {}
             }
@@ -28,7 +28,7 @@ impl StateFixture {
     }
 
     fn sweep_and_complete(&mut self) -> usize {
-        let actions = self.state.on_sweep(self.now, &HOME);
+        let actions = self.sweep(&HOME);
         self.complete(actions)
     }
 
@@ -115,7 +115,7 @@ async fn room_is_not_kept_for_a_call_that_gave_up() {
 async fn starts_that_hang_delay_only_their_own_space() {
     let records = ["hog", "one", "two", "three"].map(|space| in_space(space, 0));
     let mut fixture = StateFixture::new(&records.each_ref());
-    fixture.state.dependencies.settings.starts_max = Some(2);
+    fixture.set_starts_max(Some(2));
     for (record, expected) in records.iter().zip([2, 1, 1, 0]) {
         fixture.wait(record, 5).await;
         assert_eq!(starts(&fixture.check_pool(record, &HOME)), expected);
@@ -139,7 +139,7 @@ async fn evicted_worker_keeps_its_stop_timeout_and_its_memory_goes_to_the_waitin
     all.push(&other);
     let mut stop = fixture.set_registry(&all);
     for _ in 0..30 {
-        stop.extend(fixture.state.on_sweep(fixture.now, &HOME));
+        stop.extend(fixture.sweep(&HOME));
         fixture.now += Duration::from_secs(10);
     }
     assert!(matches!(stop[..], [Action::Stop { .. }]), "{stop:?}");

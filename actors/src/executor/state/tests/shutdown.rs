@@ -31,17 +31,22 @@ async fn running(records: &[Arc<RegisteredFunction>]) -> StateFixture {
 
 /// Shuts down, and returns the numbers of the instances that stop together, such as `1 2, 3`.
 async fn stop_order(records: &[Arc<RegisteredFunction>], shutdown: Shutdown) -> String {
-    let StateFixture { mut state, now, .. } = running(records).await;
+    let mut fixture = running(records).await;
     let mut groups = Vec::new();
     loop {
-        let mut ids = stopped(&state.stop_in_order(shutdown, now));
+        let (actions, remaining) = fixture.shut_down(shutdown, DrainStep::InOrder);
+        let mut ids = stopped(&actions);
+        drop(actions);
         if ids.is_empty() {
-            assert_eq!(state.remaining(), 0);
+            assert_eq!(remaining, 0);
             return groups.join(", ").replace("started-", "");
         }
-        assert_eq!(stopped(&state.stop_in_order(shutdown, now)), [""; 0]);
+        assert_eq!(
+            stopped(&fixture.shut_down(shutdown, DrainStep::InOrder).0),
+            [""; 0]
+        );
         for id in &ids {
-            state.on_stopped(&instance_id(id));
+            fixture.finish_stop(&instance_id(id));
         }
         ids.sort();
         groups.push(ids.join(" "));
@@ -84,13 +89,16 @@ async fn workers_stop_ahead_while_functions_can_still_start() {
     let records = [worker("default"), service("db", &[])];
     let mut fixture = running(&records).await;
     fixture.set_registry(&[&records[0], &records[1], &callee]);
-    let actions = fixture.state.stop_workers(Shutdown::StopAll, fixture.now);
+    let (actions, remaining) = fixture.shut_down(Shutdown::StopAll, DrainStep::Workers);
     assert_eq!(stopped(&actions), ["started-1"]);
-    assert_ne!(fixture.state.remaining_workers(Shutdown::StopAll), 0);
+    assert_ne!(remaining, 0);
     fixture.start_instance(&callee).await.finish(true);
 
     drop(actions);
-    fixture.state.on_stopped(&instance_id("started-1"));
-    assert_eq!(fixture.state.remaining_workers(Shutdown::StopAll), 0);
-    assert_eq!(starts(&fixture.state.on_sweep(fixture.now, &HOME)), 0);
+    fixture.finish_stop(&instance_id("started-1"));
+    assert_eq!(
+        fixture.shut_down(Shutdown::StopAll, DrainStep::Workers).1,
+        0
+    );
+    assert_eq!(starts(&fixture.sweep(&HOME)), 0);
 }

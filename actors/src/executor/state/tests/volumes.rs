@@ -45,7 +45,7 @@ async fn running(record: &Arc<RegisteredFunction>) -> StateFixture {
 /// Sweeps some seconds into the test, and returns the numbers of stops and starts.
 fn sweep_at(fixture: &mut StateFixture, seconds: u64) -> (usize, usize) {
     let now = fixture.now + Duration::from_secs(seconds);
-    let actions = fixture.state.on_sweep(now, &HOME);
+    let actions = fixture.sweep_at(now, &HOME);
     (stopped(&actions).len(), starts(&actions))
 }
 
@@ -57,8 +57,8 @@ async fn replacement_starts_as_soon_as_the_old_instance_is_gone() {
         let stop = only(fixture.set_registry(&[&new]));
         assert_eq!(sweep_at(&mut fixture, 0), (0, 0));
         drop(stop);
-        fixture.state.on_stopped(&instance_id("started-1"));
-        let start = only(fixture.state.on_capacity_freed(fixture.now, &HOME));
+        fixture.finish_stop(&instance_id("started-1"));
+        let start = only(fixture.turn(&HOME, State::on_capacity_freed));
         assert_eq!(start_id(&start).key(), new.key);
     }
 }
@@ -89,12 +89,9 @@ async fn hold_or_drain_keeps_the_instance_stopped_although_calls_wait() {
     for node in [Unavailable::Held, Unavailable::Drained] {
         let record = with_volume("app", false);
         let mut fixture = running(&record).await;
-        assert_eq!(
-            stopped(&fixture.state.on_sweep(fixture.now, &node)),
-            ["started-1"]
-        );
+        assert_eq!(stopped(&fixture.sweep(&node)), ["started-1"]);
         fixture.wait(&record, 1).await;
-        assert!(fixture.state.on_sweep(fixture.now, &node).is_empty());
+        assert!(fixture.sweep(&node).is_empty());
         assert_eq!(sweep_at(&mut fixture, 0), (0, 1));
     }
 }
@@ -116,9 +113,9 @@ async fn unhealthy_instance_restarts_after_a_minute_without_overlap() {
 async fn instance_outlives_the_node_only_on_request() {
     for (shutdown, stops) in [(Shutdown::KeepPinned, 0), (Shutdown::StopAll, 1)] {
         let mut fixture = running(&with_volume("db", true)).await;
-        let actions = fixture.state.on_drain(shutdown, fixture.now);
+        let (actions, remaining) = fixture.shut_down(shutdown, DrainStep::Rest);
         assert_eq!(stopped(&actions).len(), stops);
-        assert_eq!(fixture.state.remaining(), stops);
+        assert_eq!(remaining, stops);
     }
 }
 

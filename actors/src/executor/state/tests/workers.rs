@@ -41,7 +41,9 @@ async fn turns_begin_anew_after_a_copy_has_ended() {
     ] {
         let now = fixture.now + Duration::from_secs(seconds);
         let placement = SecondInTurn { sees_copy };
-        let actions = fixture.state.check_pool(record.key, now, &placement);
+        let actions = fixture.turn_at(now, &placement, |state, turn| {
+            state.check_pool(record.key, turn)
+        });
         assert_eq!(starts(&actions), expected, "after {seconds} s");
     }
 }
@@ -52,7 +54,9 @@ async fn withdrawn_start_fails_no_check_and_is_repeated_after_a_pause() {
     let mut fixture = StateFixture::new(&[&record]);
     fixture.wait(&record, 1).await;
     let id = start_id(&only(fixture.check_pool(&record, &HOME)));
-    fixture.state.on_start_withdrawn(id, fixture.now);
+    fixture
+        .state
+        .on_start_withdrawn(id, &Turn::new(fixture.now, &HOME));
     assert!(fixture.check_pool(&record, &HOME).is_empty());
     assert_eq!(fixture.pool(&record).status().waiters, 1);
     fixture.now += Duration::from_secs(4);

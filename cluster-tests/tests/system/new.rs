@@ -34,7 +34,7 @@ async fn create_and_change(language: &str, test: &str, code: &str) {
     assert_eq!(answer, "{\"hello\":\"Ada\"}\n");
     let log = String::from_utf8_lossy(&up.stderr).into_owned();
     assert!(log.contains("registered greet in space default"), "{log}");
-    let ran = format!("ran on {} (cold start) in ", sandbox.node(0).name());
+    let ran = format!("ran on {} in ", sandbox.node(0).name());
     assert!(log.contains(&ran), "{log}");
 
     user.edit(&format!("greet/{code}"), "hello", "welcome");

@@ -5,11 +5,9 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::Duration;
 
-use cluster_tests::api::function_path;
 use cluster_tests::load::assert_all_ok;
 use cluster_tests::node::hearth;
 use cluster_tests::{Engine, Load, Node, Sandbox, Targets, eventually, program};
-use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
@@ -18,8 +16,6 @@ const WAIT_MAX: Duration = Duration::from_secs(100);
 
 /// How long a number of calls may take on a busy machine.
 const CALLS_MAX: Duration = Duration::from_secs(20);
-
-const CANDIDATE: &str = "greet.candidate";
 
 /// The directory of the function `greet`, and a node to which it is deployed.
 struct Project {
@@ -70,12 +66,6 @@ impl Project {
     fn write(&self, file: &str, text: &str) {
         std::fs::write(self.dir.join(file), text).expect("write a file");
     }
-
-    async fn assert_no_candidate(&self) {
-        let path = function_path(CANDIDATE);
-        let answer = self.node.config(Method::GET, &path, None).await;
-        assert_eq!(answer.status, 404, "{answer:?}");
-    }
 }
 
 fn printed(output: &Output) -> String {
@@ -102,7 +92,6 @@ async fn broken_version_does_not_replace_running_function() {
     let code = edited(&project.read("main.py"), "hello", "welcome");
     project.write("main.py", &code);
     assert_eq!(result(&project.up(&sandbox).await), json!({"welcome": 7}));
-    project.assert_no_candidate().await;
 
     let in_service = sandbox.stored("greet").await;
     let manifest = project.read("hearth.toml");
@@ -117,7 +106,7 @@ async fn broken_version_does_not_replace_running_function() {
             "No module named 'no_such_module'",
         ),
         (&manifest, raises, "ZeroDivisionError"),
-        (&short, sleeps, "last output of greet:\n  asleep\n"),
+        (&short, sleeps, "asleep"),
     ];
     // One client at a time needs one instance, which was started before the files changed.
     let load = Load::start(Targets::Each(sandbox.nodes()), 1, "greet", |_| json!(1)).paced();
@@ -129,12 +118,10 @@ async fn broken_version_does_not_replace_running_function() {
         let printed = printed(&up);
         assert_eq!(up.status.code(), Some(1), "{printed}");
         assert!(up.stdout.is_empty(), "{printed}");
-        let failed = "the new version failed; the previous version stays in service: ";
+        let failed = "the previous version stays in service";
         for expected in [expected, failed] {
             assert!(printed.contains(expected), "{expected}: {printed}");
         }
-        assert!(!printed.contains(CANDIDATE), "{printed}");
-        project.assert_no_candidate().await;
         assert_eq!(sandbox.stored("greet").await, in_service);
         load.more_successes(5, CALLS_MAX).await;
     }
@@ -150,7 +137,6 @@ async fn broken_version_does_not_replace_running_function() {
     assert_eq!(result(&project.up(&sandbox).await), json!({"goodbye": 7}));
     let answer = project.node.invoke("greet", json!(1)).await;
     assert_eq!(answer.result(), json!({"goodbye": 1}));
-    project.assert_no_candidate().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,12 +9,12 @@ use protocol::{AliasName, FunctionId, Qualifier, Version, api};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::api::{Api, ApiPath, paths};
+use crate::api::{Api, ApiPath, ApiResponse, Call, paths};
+use crate::change::PlannedChange;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::function_id;
 use crate::options::Options;
-use crate::records::fetch_or_print;
 use crate::replaced::PreviousRecord;
 use crate::table::table;
 use crate::version::number;
@@ -183,12 +183,12 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
     if args.description.is_none() && previous.0["description"].is_string() {
         body["description"] = previous.0["description"].clone();
     }
-    let call = path.put().json(&body).graceful(!args.immediate);
+    let call = path.put().json(&body);
     // Leaving these out is how a canary ends, and the command prints the new routing anyway.
     if let Some(fields) = previous.0.as_object_mut() {
         fields.retain(|field, _| !["weights", "canary"].contains(&field.as_str()));
     }
-    let response = Api::config(options)?.request(call).await?;
+    let response = switch(options, &args.alias, call, args.immediate, console).await?;
     let AliasArgs { function, name } = &args.alias;
     let subject = format!("alias {function}:{name} in space {}", options.space);
     previous.report(options, &subject, &response, console)?;
@@ -214,11 +214,28 @@ pub(crate) async fn roll_back(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let call = paths::roll_back_alias(&options.space, &args.function, &args.name).post();
-    let call = call.graceful(!is_immediate);
-    let Some(alias) = fetch_or_print(options, call, console).await? else {
-        return Ok(());
-    };
+    let response = switch(options, args, call, is_immediate, console).await?;
+    if options.json {
+        return Ok(console.json(&response.text())?);
+    }
+    let alias: Value = response.json()?;
     Ok(console.text(&describe_change("rolled back", options, args, &alias))?)
+}
+
+/// Sends a request that changes the target of an alias.
+async fn switch(
+    options: &Options,
+    alias: &AliasArgs,
+    call: Call,
+    is_immediate: bool,
+    console: &mut Console<'_>,
+) -> Result<ApiResponse, Failure> {
+    let change = PlannedChange {
+        options,
+        awaited: format!("the new instances of {}:{}", alias.function, alias.name),
+        is_immediate,
+    };
+    change.accept(change.send(call, console).await?)
 }
 
 fn describe_change(verb: &str, options: &Options, args: &AliasArgs, alias: &Value) -> String {

@@ -98,8 +98,8 @@ pub struct RollbackArgs {
     #[arg(long)]
     dry_run: bool,
 
-    /// Switch the alias at once, without waiting for instances of the previous version
-    #[arg(long, requires = "alias")]
+    /// Switch at once, without waiting for instances of the previous version
+    #[arg(long)]
     immediate: bool,
 
     /// Roll back the application without asking, even if that discards files or mounts another volume
@@ -275,7 +275,11 @@ pub(crate) async fn roll_back(
     let path = paths::roll_back(&options.space, &name);
     let body = args.to.map(|to| json!({ "release": to }).to_string());
     let body = body.unwrap_or_default().into_bytes();
-    let query = if args.dry_run { "dryRun=true" } else { "" };
+    let query = match (args.dry_run, args.immediate) {
+        (true, _) => "dryRun=true",
+        (false, true) => "graceful=false",
+        (false, false) => "",
+    };
     let call = || path.post().query(query).raw_json(body.clone());
     let plan = release::begin(&options, call, args.yes, console).await;
     let plan = plan.map_err(|mut failure| {
@@ -431,12 +435,16 @@ mod tests {
     #[test]
     fn rollback_restores_the_previous_or_the_named_release() {
         let plan = format!(r#"{{"changes":[],"release":{LIVE}}}"#);
-        for (option, body) in [("", ""), ("--to 1", r#"{"release":1}"#)] {
+        for (option, query, body) in [
+            ("", "", ""),
+            ("--to 1", "", r#"{"release":1}"#),
+            ("--immediate", "?graceful=false", ""),
+        ] {
             let server = Server::new(&[("202 Accepted", &[], plan.as_str())]);
             let outcome = server.run(&format!("rollback --app shop {option}"));
             check_ok(&outcome, "release 3 of shop is live in space default\n");
             let request = server.request();
-            assert_eq!(request.line, format!("POST {SHOP}/rollback"));
+            assert_eq!(request.line, format!("POST {SHOP}/rollback{query}"));
             assert_eq!(request.body, body);
         }
     }

@@ -39,6 +39,7 @@ use crate::open_console::{self, ConsoleArgs};
 use crate::options::Options;
 use crate::output::{OutputFormat, YamlWriter};
 use crate::ready::{self, ReadyArgs};
+use crate::restart::{self, RestartArgs};
 use crate::run::{ExecArgs, RunArgs};
 use crate::schedule::{self, ScheduleCommand};
 use crate::sdk::{self, SdkArgs};
@@ -135,6 +136,9 @@ pub enum Command {
 
     /// Roll back an application or an alias
     Rollback(RollbackArgs),
+
+    /// Restart a function or an application; new instances start before the old ones stop
+    Restart(RestartArgs),
 
     /// Manage subscriptions, which send events to functions
     #[command(subcommand, after_help = EXIT_CODES)]
@@ -487,6 +491,7 @@ async fn perform(
         } => version::run(options, command, console).await,
         Command::Alias(command) => alias::run(options, command, console).await,
         Command::Rollback(args) => Box::pin(app::roll_back(options, args, console)).await,
+        Command::Restart(args) => Box::pin(restart::run(options, args, console)).await,
         Command::Subscription(command) => subscription::run(options, command, console).await,
         Command::Volume(command) => Box::pin(volume::run(options, command, console)).await,
         Command::Domain(command) => domain::run(options, command, console).await,

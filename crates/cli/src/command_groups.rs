@@ -44,7 +44,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     (
         "Versions and rollouts",
-        &["app", "releases", "rollback", "version", "alias"],
+        &["app", "releases", "rollback", "restart", "version", "alias"],
     ),
     (
         "Access",

@@ -17,23 +17,17 @@ pub(crate) async fn request<T>(
     has_yes_flag: bool,
     console: &mut Console<'_>,
 ) -> Result<ApiResponse, Failure> {
-    self::call(api, call, has_yes_flag, console).await?.accept()
-}
-
-/// Like [`request`], but returns a response of any status.
-pub(crate) async fn call<T>(
-    api: &Api,
-    call: impl Fn() -> Call<T>,
-    has_yes_flag: bool,
-    console: &mut Console<'_>,
-) -> Result<ApiResponse, Failure> {
     let response = api.call(call()).await?;
-    if response.status.is_success() || !response.failure().has_reason(Reason::ConfirmationRequired)
-    {
-        return Ok(response);
+    if !is_required(&response) {
+        return response.accept();
     }
     obtain(response.failure(), has_yes_flag, console)?;
-    api.call(call().confirmed()).await
+    api.request(call().confirmed()).await
+}
+
+/// Whether the node has rejected a request only because it lacks a confirmation.
+pub(crate) fn is_required(response: &ApiResponse) -> bool {
+    !response.status.is_success() && response.failure().has_reason(Reason::ConfirmationRequired)
 }
 
 /// Succeeds if the user accepts the consequence that `rejection` describes.

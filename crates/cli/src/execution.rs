@@ -27,7 +27,7 @@ mod reference;
 mod resume;
 mod retry;
 mod show_event;
-pub(crate) mod timeline;
+mod timeline;
 mod wait;
 
 use callback::{CallbackArgs, CompleteArgs, FailArgs};
@@ -239,20 +239,10 @@ pub(crate) async fn run(
     }
 }
 
-/// Cancels an execution unless it has already finished.
-pub(crate) async fn stop(api: &Api, options: &Options, id: ExecutionId) -> Result<(), Failure> {
-    let path = paths::execution(&options.space, id);
-    let response = api.call(path.delete()).await?;
-    if response.status == StatusCode::CONFLICT {
-        return Ok(());
-    }
-    response.accept().map(drop)
-}
-
 /// Lists up to one page of a function's running executions.
 ///
 /// # Errors
-/// Like [`stop`].
+/// When the request fails.
 pub(crate) async fn running(
     api: &Api,
     options: &Options,
@@ -268,21 +258,6 @@ pub(crate) async fn running(
         search: None,
     };
     all(api, options, &running).await
-}
-
-/// Stops what [`running`] finds.
-///
-/// # Errors
-/// Like [`stop`].
-pub(crate) async fn stop_running(
-    api: &Api,
-    options: &Options,
-    function: &FunctionId,
-) -> Result<(), Failure> {
-    for execution in running(api, options, function).await? {
-        stop(api, options, execution.id).await?;
-    }
-    Ok(())
 }
 
 /// Prints the result from an execution response, if there is one.

@@ -232,6 +232,7 @@ fn uses_default_space(command: &Command) -> bool {
         | Command::Invoke(_)
         | Command::List
         | Command::Proxy(_)
+        | Command::Restart(_)
         | Command::Schedule(_)
         | Command::Secret(_)
         | Command::Space(SpaceCommand::Get | SpaceCommand::Set(_))

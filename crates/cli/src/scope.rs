@@ -29,7 +29,7 @@ enum SpaceUse {
 const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     (SpaceUse::Selects, &[
         "dev", "up", "console", "migrate aws", "context add", "invoke", "list", "logs", "delete", "emit", "rollback",
-        "releases", "app list", "app delete",
+        "restart", "releases", "app list", "app delete",
         "function register", "function list", "function get", "function delete", "function invoke", "function logs",
         "function scaling", "function pause", "function resume", "version publish", "version list", "version delete",
         "alias set", "alias list", "alias show", "alias delete",

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,6 +12,7 @@ use reqwest::StatusCode;
 use serde_json::{Value, json};
 
 use crate::api::{Api, ApiResponse, Call, paths};
+use crate::change::PlannedChange;
 use crate::console::{Console, shown};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -22,9 +22,6 @@ use crate::records::{self, List, text};
 mod foreign;
 #[cfg(test)]
 mod tests;
-
-/// Before responding, the node starts a test instance of each function with `health` or a domain.
-const SET_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// A `.env` file must fit into one request.
 const ENV_FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -114,8 +111,8 @@ pub struct RestoreArgs {
 #[derive(Debug, Clone, Args)]
 struct CheckArgs {
     /// Apply immediately, without first checking that functions start with the new value
-    #[arg(long)]
-    force: bool,
+    #[arg(long, visible_alias = "force")]
+    immediate: bool,
 
     /// Replace a secret even if only other applications than the one in hearth.toml use it
     #[arg(long)]
@@ -123,19 +120,30 @@ struct CheckArgs {
 }
 
 impl CheckArgs {
-    async fn send(&self, options: &Options, call: Call) -> Result<ApiResponse, Failure> {
-        let call = call.force(self.force).timeout(SET_TIMEOUT);
-        let response = Api::config(options)?.call(call).await?;
+    async fn send(
+        &self,
+        options: &Options,
+        call: Call,
+        console: &mut Console<'_>,
+    ) -> Result<ApiResponse, Failure> {
+        if self.immediate {
+            // For secrets, nodes of version 0.2 understand only this parameter.
+            return Api::config(options)?.request(call.force(true)).await;
+        }
+        let change = PlannedChange {
+            options,
+            awaited: "functions to start with the new value".to_owned(),
+            is_immediate: false,
+        };
+        let response = change.send(call, console).await?;
         let response = response.accept().map_err(|failure| {
             if failure.has_reason(Reason::SecretCheckFailed) {
                 return failure
-                    .hint("run `hearth logs FUNCTION` to see why the check failed, or skip it with --force");
+                    .hint("run `hearth logs FUNCTION` to see why the check failed, or skip it with --immediate");
             }
             failure
         })?;
-        if !self.force {
-            warn_of_untested_workers(options, &response);
-        }
+        warn_of_untested_workers(options, &response);
         Ok(response)
     }
 }
@@ -215,7 +223,7 @@ async fn set(options: &Options, args: &SetArgs, console: &mut Console<'_>) -> Re
         Err(error) => json!({ "base64": STANDARD.encode(error.as_bytes()) }),
     };
     let call = paths::secret(&options.space, name).put().json(&body);
-    let response = args.check.send(options, call).await?;
+    let response = args.check.send(options, call, console).await?;
     if has_mark {
         options.warnings.add(&format!("the value of {name} begins with a byte order mark, and functions get it unchanged; if it is text, save it as UTF-8 without one"));
     }
@@ -250,7 +258,7 @@ async fn restore(
     let space = &options.space;
     foreign::check(options, &[name], args.check.yes).await?;
     let call = paths::restore_secret(space, name).post();
-    let response = args.check.send(options, call).await?;
+    let response = args.check.send(options, call, console).await?;
     let message = format!(
         "restored the previous value of {name} in space {space}; to undo this, repeat the command"
     );
@@ -284,7 +292,7 @@ async fn import(
         .map(|(name, value)| (name.as_str(), json!({ "value": value })))
         .collect();
     let call = paths::secrets(&options.space).patch().json(&body);
-    let response = args.check.send(options, call).await?;
+    let response = args.check.send(options, call, console).await?;
     if options.json {
         return Ok(console.json(&response.text())?);
     }

@@ -10,7 +10,7 @@ const HINTS: [(&[&str], &str); 11] = [
     (&["status"], "`hearth cluster` shows the nodes, `hearth app list` the applications, and `hearth doctor` any problems"),
     (&["nodes", "cluster status", "cluster list", "cluster nodes"], "`hearth cluster` shows the nodes, and `hearth doctor` checks them"),
     (&["ps", "ls"], "`hearth list` shows the functions, and `hearth function scaling ID` the instances of one"),
-    (&["restart"], "instances are replaced when their function changes: edit a variable under env in hearth.toml, then run `hearth up`"),
+    (&["function restart", "app restart"], "`hearth restart NAME` restarts a function or an application"),
     (&["scale"], "set scaling.min and scaling.max in hearth.toml, then run `hearth up`; `hearth function scaling ID` shows the instances"),
     (&["job", "jobs"], "`hearth invoke ID --async` queues a job, `hearth execution list` shows jobs, and `hearth schedule list` their schedules"),
     (&["workflow", "workflows"], "`hearth execution list` shows workflows, and `hearth new --lang python --workflow NAME` creates one"),

@@ -1,18 +1,18 @@
-//! `hearth up`: deploys an application, or builds, registers and invokes a single function. A live function is replaced
-//! only after the new version responds successfully.
+//! `hearth up`: builds and deploys an application or a single function. The node checks each new version before it goes live.
 
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use manifest::{Artifact, Manifest, Project, is_ours};
-use protocol::{Function, FunctionId, Reason, Space};
+use protocol::FunctionId;
+use protocol::application::VersionCheck;
 use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use self::trial::Trial;
+use self::deploy::Deployment;
 use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::build::{self, ImageOptions, Source};
 use crate::console::Console;
@@ -22,20 +22,16 @@ use crate::function::{has_volumes, invoke};
 use crate::image::progress::Progress;
 use crate::image::send;
 use crate::options::Options;
-use crate::replaced::FieldChanges;
 use crate::{placement, program};
 
 mod application;
-mod candidate;
+mod deploy;
 mod explain;
 mod images;
-mod output;
 pub(crate) mod pin;
 mod pulled;
 mod secrets;
 mod seeds;
-mod trial;
-mod workflow;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -50,11 +46,11 @@ Examples:
   hearth up --api https://node1.example.com:4001
   # Push the image to a registry instead, for the nodes to pull.
   hearth up --push registry.example.com/team/hello \\
-    --api https://node1.example.com:4001 --no-invoke
+    --api https://node1.example.com:4001
 
 An application switches to a new release after all its new versions have passed their checks. The release continues even if you interrupt the command.
 
-A single function is replaced only after its new version passes its check, and its new instances are ready. If either fails, the old version keeps serving. The check invokes the function with its payload. Without a payload, it only starts an instance.
+A single function is replaced only after its new instances are ready, and one of them has passed the check. If either fails, or you interrupt the command, the old version keeps serving. The check invokes the function with its payload. Without a payload, the instance only has to start.
 
 A single durable function is tested until its workflow first waits. The test execution keeps running if the function is new, and is \
 cancelled otherwise. The image is published as a version, so running executions keep their code.
@@ -95,7 +91,11 @@ pub struct UpArgs {
     #[arg(long, value_name = "JSON", allow_hyphen_values = true)]
     payload: Option<String>,
 
-    /// Replace existing functions immediately, without testing the new versions
+    /// Switch at once, without checking the new versions or waiting for their instances
+    #[arg(long, conflicts_with = "payload")]
+    immediate: bool,
+
+    /// Do not check the new versions; for a single function, this is the same as --immediate
     #[arg(long, conflicts_with = "payload")]
     no_invoke: bool,
 
@@ -124,7 +124,13 @@ pub struct UpArgs {
     yes: bool,
 }
 
-/// Deploys the application, or builds, registers and invokes the function.
+impl UpArgs {
+    fn skips_checks(&self) -> bool {
+        self.immediate || self.no_invoke
+    }
+}
+
+/// Builds and deploys the application or the function.
 ///
 /// # Errors
 /// When one of the steps fails. Completed steps are not undone.
@@ -152,35 +158,14 @@ pub(crate) async fn run(
         return Err(Failure::usage(message));
     }
     check_inputs(options, &manifest, args.process).await?;
-    let mut trial = match &args.payload {
-        Some(text) => Some(Trial::Invoke(invoke::json(text, "the payload")?)),
-        None if args.no_invoke => None,
-        None => manifest.version_check().map(Trial::of),
-    };
+    let payload = args.payload.as_deref().map(parse_payload).transpose()?;
     // If the node does not respond or denies access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;
-    if args.payload.is_none() && !matches!(trial, None | Some(Trial::Start)) {
-        if let Some(warning) = manifest.ignored_check_field() {
-            options.warnings.add(&warning);
-        }
-        let id = manifest.id();
-        if before.is_some() && manifest.has_default_trial() && is_scheduled_job(options, id).await?
-        {
-            writeln!(
-                console.err,
-                "{id} is not invoked, because schedules are its only triggers; `trial = true` in hearth.toml changes that"
-            )?;
-            trial = None;
-        }
-    }
-    let trial = trial.map(|trial| match trial {
-        Trial::Invoke(payload) if manifest.is_durable() => Trial::Workflow {
-            payload,
-            // Otherwise each change under `hearth dev` would leave another execution.
-            keeps_running: before.is_none(),
-        },
-        trial => trial,
-    });
+    let check = match payload {
+        Some(payload) => Some(VersionCheck::Invoke(payload)),
+        None if args.skips_checks() => None,
+        None => check_of_manifest(options, &manifest, before.is_some(), console).await?,
+    };
     let (record, mut unsent) = if args.process {
         compile(&manifest, args.source.build_timeout, console).await?;
         let build = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
@@ -197,23 +182,53 @@ pub(crate) async fn run(
     }
     placement::warn_if_unsatisfied(options, &record).await;
     let deployment = Deployment {
+        options,
+        args,
         manifest: &manifest,
-        before: before.as_ref(),
-        record: &record,
-        trial: trial.as_ref(),
-        is_graceful: !args.no_invoke,
-        is_process: args.process,
-        has_yes_flag: args.yes,
+        before,
+        record: serde_json::from_slice(&record).expect("the manifest made this JSON"),
+        check,
     };
-    let outcome = Box::pin(deploy(options, deployment, console)).await;
+    let outcome = Box::pin(deployment.run(console)).await;
     let lacks_image = matches!(&outcome, Err(failure) if failure.field() == Some("provider.image"));
     if let Some(image) = unsent
         && lacks_image
     {
         send_image(options, args, &image, console).await?;
-        return Box::pin(deploy(options, deployment, console)).await;
+        return Box::pin(deployment.run(console)).await;
     }
     outcome
+}
+
+fn parse_payload(text: &str) -> Result<Value, Failure> {
+    let payload = invoke::json(text, "the payload")?;
+    serde_json::from_str(payload.get())
+        .map_err(|error| Failure::usage(format!("cannot read the payload: {error}")))
+}
+
+/// Returns the check that the manifest of a single function asks for.
+async fn check_of_manifest(
+    options: &Options,
+    manifest: &Manifest,
+    exists: bool,
+    console: &mut Console<'_>,
+) -> Result<Option<VersionCheck>, Failure> {
+    let check = manifest.version_check();
+    if matches!(check, None | Some(VersionCheck::Starts)) {
+        return Ok(check);
+    }
+    if let Some(warning) = manifest.ignored_check_field() {
+        options.warnings.add(&warning);
+    }
+    let id = manifest.id();
+    if exists && manifest.has_default_trial() && is_scheduled_job(options, id).await? {
+        writeln!(
+            console.err,
+            "{id} is not invoked, because schedules are its only triggers; `trial = true` in hearth.toml changes that"
+        )?;
+        return Ok(Some(VersionCheck::Starts));
+    }
+    Ok(check)
 }
 
 /// Returns the record of a single function, and the name of its image if only this machine's engine has that.
@@ -280,19 +295,6 @@ async fn is_scheduled_job(options: &Options, id: &FunctionId) -> Result<bool, Fa
         && !has(paths::domains(space), "domains").await?)
 }
 
-/// A built function that is ready to register.
-#[derive(Clone, Copy)]
-struct Deployment<'a> {
-    manifest: &'a Manifest,
-    before: Option<&'a LiveFunction>,
-    record: &'a [u8],
-    trial: Option<&'a Trial>,
-    /// Whether the old instances serve until their replacements are ready.
-    is_graceful: bool,
-    is_process: bool,
-    has_yes_flag: bool,
-}
-
 /// Uploads an image to the space.
 async fn send_image(
     options: &Options,
@@ -314,94 +316,10 @@ async fn send_image(
     Box::pin(send::send(options, image, &archive, console)).await
 }
 
-/// Registers and invokes the function.
-async fn deploy(
-    options: &Options,
-    deployment: Deployment<'_>,
-    console: &mut Console<'_>,
-) -> Result<(), Failure> {
-    let Deployment {
-        manifest,
-        before,
-        record,
-        trial,
-        is_graceful,
-        is_process,
-        has_yes_flag,
-    } = deployment;
-    let id = manifest.id();
-    let space = &options.space;
-    let is_update = before.is_some_and(|before| !before.is_same(space, record));
-    let tried = match trial.filter(|_| is_update) {
-        Some(trial) => Some(candidate::invoke(options, id, record, trial, console).await?),
-        None => None,
-    };
-    let is_graceful = is_graceful && is_update;
-    let send = |is_confirmed| {
-        register(
-            options,
-            id,
-            before,
-            record.to_vec(),
-            is_graceful,
-            is_confirmed,
-        )
-    };
-    let revision = match send(false).await {
-        Err(rejection) if rejection.has_reason(Reason::ConfirmationRequired) => {
-            crate::confirmation::obtain(rejection, has_yes_flag, console)?;
-            send(true).await?
-        }
-        result => result?,
-    };
-    let verb = if before.is_none() {
-        "registered"
-    } else {
-        "updated"
-    };
-    writeln!(console.err, "{verb} {id} in space {space}")?;
-    if manifest.is_durable() && !is_process {
-        pin::publish(options, id, &revision, "up", console).await?;
-    } else if manifest.is_durable() && is_update {
-        pin::warn_of_running(options, id, console).await?;
-    }
-    if let Some(invocation) = tried {
-        return invocation.print(options, console);
-    }
-    let Some(trial) = trial else {
-        return Ok(());
-    };
-    let invocation = trial.run(options, id).await?;
-    if let Some(failure) = invocation.failure(|response| invoke::failure(options, id, response)) {
-        output::print(options, id, id, &failure, console).await;
-        return Err(failure);
-    }
-    invocation.print(options, console)
-}
-
 /// The currently deployed record.
 struct LiveFunction {
     revision: HeaderValue,
     record: Value,
-}
-
-impl LiveFunction {
-    /// Whether the new record is equivalent, in which case the instances keep running.
-    fn is_same(&self, space: &Space, record: &[u8]) -> bool {
-        let mut existing = self.record.clone();
-        if let Some(provider) = existing["provider"].as_object_mut() {
-            // The node adds the digest at registration.
-            provider.remove("digest");
-        }
-        let parse = |record: &[u8]| Function::parse(space.as_str(), None, record).ok();
-        let existing = parse(existing.to_string().as_bytes());
-        existing
-            .zip(parse(record))
-            .is_some_and(|(existing, mut record)| {
-                record.apply_defaults(Some(&existing));
-                existing == record
-            })
-    }
 }
 
 /// The existing function, if there is one.
@@ -462,48 +380,6 @@ async fn compile(
         "built the program in {:.1?}",
         began.elapsed()
     )?)
-}
-
-/// Registers the function, or replaces the record if it still has the revision of `before`. Returns the new revision.
-async fn register(
-    options: &Options,
-    id: &FunctionId,
-    before: Option<&LiveFunction>,
-    record: Vec<u8>,
-    is_graceful: bool,
-    is_confirmed: bool,
-) -> Result<HeaderValue, Failure> {
-    let space = &options.space;
-    let function = paths::function(space, id);
-    let call = match before {
-        Some(LiveFunction { revision, .. }) => {
-            let call = function.put().raw_json(record).header("if-match", revision);
-            call.graceful(is_graceful)
-        }
-        None => paths::functions(space).post().raw_json(record),
-    };
-    let call = if is_confirmed { call.confirmed() } else { call };
-    let response = Api::config(options)?.call(call).await?;
-    if response.status.is_success() {
-        if let (Some(before), Ok(stored)) = (before, response.json::<Value>()) {
-            FieldChanges::between(&before.record, &stored)
-                .warn_of_removed(options, &format!("function {id} in space {space}"));
-        }
-        return Ok(revision(&response.headers));
-    }
-    let failure = response.failure();
-    let is_changed = response.status == StatusCode::PRECONDITION_FAILED
-        || failure.has_reason(Reason::RecordExists)
-        || failure.has_reason(Reason::RecordNotFound);
-    Err(if failure.has_reason(Reason::ProcessesDisabled) {
-        failure.hint("use a node on this machine that allows local commands: `hearth dev`, or `hearth node --allow-process`")
-    } else if failure.has_reason(Reason::ImageUnavailable) {
-        failure.hint("only this machine's engine has the image; push it to a registry that the nodes use with --push REGISTRY/NAME")
-    } else if is_changed {
-        failure.hint("somebody else changed the function during the build; check it with `hearth function get`, and run this command again")
-    } else {
-        secrets::hint_at_reported(options, failure)
-    })
 }
 
 #[cfg(test)]

@@ -21,6 +21,6 @@ mod manifest;
 pub use build::{Build, Files, Origin, SecretSource};
 pub use error::Error;
 pub use manifest::{
-    Application, Artifact, FILE, MADE_BY, Manifest, Process, Project, RequiredSecret, SCHEMA, Seed,
-    is_ours, name_of, named_space, outside_function_dirs,
+    Application, Artifact, FILE, Manifest, Process, Project, RequiredSecret, SCHEMA, Seed, is_ours,
+    name_of, named_space, outside_function_dirs,
 };

@@ -74,7 +74,7 @@ const APPLICATION_FIELDS: [&str; 23] = [
 const DOMAIN_CONCURRENCY: u32 = 1000;
 
 /// The metadata by which `hearth up` recognises the functions that it registered.
-pub const MADE_BY: (&str, &str) = ("madeBy", "hearth up");
+const MADE_BY: (&str, &str) = ("madeBy", "hearth up");
 
 /// Names are also used as DNS labels.
 const NAME_LEN_MAX: usize = 63;

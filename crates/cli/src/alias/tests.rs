@@ -63,14 +63,6 @@ fn one_command_rolls_back() {
 }
 
 #[test]
-fn immediate_switch_does_not_wait_for_instances() {
-    let server = Server::new(&[("200 OK", &[], ALIAS)]);
-    server.run("alias set hello prod --version 3 --immediate");
-    let line = "PUT /v1/spaces/default/functions/hello/aliases/prod";
-    assert_eq!(server.last_request().line, line);
-}
-
-#[test]
 fn aliases_are_listed_shown_and_deleted() {
     let listed = format!(r#"{{"aliases":[{ALIAS}]}}"#);
     let outcome = Server::new(&[("200 OK", &[], &listed)]).run("alias list hello");

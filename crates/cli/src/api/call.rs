@@ -10,9 +10,6 @@ use serde::Serialize;
 use serde_json::Value;
 use url::Url;
 
-/// Longer than a node waits for the instances of a change, with the longest start timeout.
-const GRACEFUL_TIMEOUT: Duration = Duration::from_hours(2);
-
 /// An API path whose successful responses parse as `T`. Commands get one from [`paths`](super::paths).
 pub(crate) struct ApiPath<T = Value> {
     segments: Vec<String>,
@@ -112,13 +109,9 @@ impl<T> Call<T> {
         self
     }
 
-    /// Asks the node to start new instances before a change takes effect, and waits for that.
+    /// Adds the parameter that says whether new instances start before a change takes effect.
     pub(crate) fn graceful(self, is_graceful: bool) -> Self {
-        if is_graceful {
-            self.query("graceful=true").timeout(GRACEFUL_TIMEOUT)
-        } else {
-            self
-        }
+        self.with_parameter(&format!("graceful={is_graceful}"))
     }
 
     /// Sets the query string for a command's `--force` flag.
@@ -127,11 +120,15 @@ impl<T> Call<T> {
     }
 
     /// Adds the parameter that allows a change that destroys or exposes something.
-    pub(crate) fn confirmed(mut self) -> Self {
+    pub(crate) fn confirmed(self) -> Self {
+        self.with_parameter("confirm=true")
+    }
+
+    fn with_parameter(mut self, parameter: &str) -> Self {
         if !self.0.query.is_empty() {
             self.0.query.push('&');
         }
-        self.0.query.push_str("confirm=true");
+        self.0.query.push_str(parameter);
         self
     }
 

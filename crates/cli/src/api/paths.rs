@@ -106,7 +106,8 @@ paths! {
     function(space: &Space, id: &FunctionId) = functions(space) / id;
     function_logs(space: &Space, id: &FunctionId) = function(space, id) / "logs";
     scaling(space: &Space, id: &FunctionId) -> api::FunctionScaling = function(space, id) / "scaling";
-    check_function(space: &Space, id: &FunctionId) -> api::FunctionChecked = function(space, id) / "check";
+    deploy_function(space: &Space, id: &FunctionId) = function(space, id) / "deploy";
+    restart_function(space: &Space, id: &FunctionId) -> api::Restarted = function(space, id) / "restart";
     pause_function(space: &Space, id: &FunctionId) = function(space, id) / "pause";
     resume_function(space: &Space, id: &FunctionId) = function(space, id) / "resume";
     run_command(space: &Space, id: &FunctionId) = function(space, id) / "run";
@@ -126,6 +127,7 @@ paths! {
     new_release(space: &Space, app: &ApplicationName) -> ReleasePlan = releases(space, app);
     release(space: &Space, app: &ApplicationName, number: u64) -> ReleaseView = releases(space, app) / number;
     roll_back(space: &Space, app: &ApplicationName) -> ReleasePlan = application(space, app) / "rollback";
+    restart_application(space: &Space, app: &ApplicationName) -> api::Restarted = application(space, app) / "restart";
 
     executions(space: &Space) -> api::Executions = space(space) / "executions";
     execution(space: &Space, id: ExecutionId) -> Execution = executions(space) / id;

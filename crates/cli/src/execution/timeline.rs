@@ -27,7 +27,7 @@ pub(super) const ERROR_CHARS_MAX: usize = 1000;
 ///
 /// # Errors
 /// When the execution is no workflow, or the API does not respond.
-pub(crate) async fn read(
+pub(super) async fn read(
     api: &Api,
     options: &Options,
     id: ExecutionId,
@@ -43,7 +43,7 @@ pub(crate) async fn read(
 }
 
 /// The name of an operation, or else its ID.
-pub(crate) fn name(operation: &TimelineOperation) -> String {
+fn name(operation: &TimelineOperation) -> String {
     one_line(operation.name.as_deref().unwrap_or(&operation.id))
 }
 

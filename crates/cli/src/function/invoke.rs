@@ -20,7 +20,7 @@ mod batch;
 const NEW_KEY_HINT: &str = "to run the invocation again, give it a new idempotency key";
 
 /// An invocation can run for at most 24 h, and the node stops it soon after, so no response can arrive later than this.
-pub(crate) const INVOKE_TIMEOUT: Duration = Duration::from_hours(25);
+const INVOKE_TIMEOUT: Duration = Duration::from_hours(25);
 
 /// After this time without a result, the user is told if the function is durable.
 const WORKFLOW_NOTICE_AFTER: Duration = Duration::from_secs(2);
@@ -258,49 +258,6 @@ pub(crate) fn space_option(options: &Options) -> String {
     }
 }
 
-/// Invokes the function and returns the response, which may be an error.
-///
-/// # Errors
-/// When no response came.
-pub(crate) async fn once(
-    options: &Options,
-    id: &FunctionId,
-    payload: &RawValue,
-) -> Result<ApiResponse, Failure> {
-    post(options, id, payload, false).await
-}
-
-/// Starts an execution and returns the response, which may be an error.
-///
-/// # Errors
-/// When no response came.
-pub(crate) async fn start(
-    options: &Options,
-    id: &FunctionId,
-    payload: &RawValue,
-) -> Result<ApiResponse, Failure> {
-    post(options, id, payload, true).await
-}
-
-async fn post(
-    options: &Options,
-    id: &FunctionId,
-    payload: &RawValue,
-    is_async: bool,
-) -> Result<ApiResponse, Failure> {
-    let body = Body {
-        function_name: id.as_str(),
-        payload,
-        space: &options.space,
-        is_async,
-        delay_seconds: None,
-        callback: None,
-        group: None,
-    };
-    let call = paths::invoke().post().json(&body).timeout(INVOKE_TIMEOUT);
-    Api::functions(options)?.call(call).await
-}
-
 /// Prints a result: a string without quotes, anything else as JSON.
 pub(crate) fn print(result: &RawValue, console: &mut Console<'_>) -> Result<(), Failure> {
     match serde_json::from_str::<String>(result.get()) {
@@ -358,7 +315,7 @@ fn show_details(response: &ApiResponse, console: &mut Console<'_>) -> Result<(),
 }
 
 /// The failure for a response that is not a success, with hints.
-pub(crate) fn failure(options: &Options, id: &FunctionId, response: &ApiResponse) -> Failure {
+fn failure(options: &Options, id: &FunctionId, response: &ApiResponse) -> Failure {
     let failure = response.failure();
     let code = response.code();
     if code == ErrorCode::FunctionNotFound.as_str() {

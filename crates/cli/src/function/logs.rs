@@ -83,14 +83,6 @@ struct Line {
     function_id: Option<String>,
 }
 
-/// The text of a stored line.
-#[derive(Debug)]
-pub(crate) struct LineText {
-    pub(crate) text: String,
-    /// Whether the node wrote the line, rather than the function.
-    pub(crate) is_notice: bool,
-}
-
 /// The lines of a response, as they arrive.
 struct LineReader<'a> {
     api: &'a Api,
@@ -283,39 +275,6 @@ async fn print_by_time(
         print(line, options, &lines.args, console)?;
     }
     ended
-}
-
-/// Returns a function's most recent log lines across all nodes.
-///
-/// # Errors
-/// When the request fails, or the connection breaks.
-pub(crate) async fn last(
-    options: &Options,
-    id: &FunctionId,
-    len_max: usize,
-) -> Result<Vec<LineText>, Failure> {
-    let args = LogsArgs {
-        id: Some(id.clone()),
-        ..LogsArgs::default()
-    };
-    let api = Api::config(options)?;
-    let mut lines = LineReader::open(&api, options, &args, "").await?;
-    let lines = tail::read(&mut lines, None, len_max).await?;
-    let mut texts = Vec::new();
-    for line in lines {
-        let (text, is_notice) = match serde_json::from_str::<Line>(&line) {
-            Ok(parsed) => (
-                parsed.text,
-                matches!(parsed.stream.as_str(), "hearth" | "platform"),
-            ),
-            Err(_) => (line, false),
-        };
-        texts.extend(text.split('\r').map(|part| LineText {
-            text: part.to_owned(),
-            is_notice,
-        }));
-    }
-    Ok(texts)
 }
 
 impl LogsArgs {

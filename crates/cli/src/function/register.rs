@@ -6,21 +6,23 @@ use clap::{ArgGroup, Args, ValueEnum};
 use protocol::function::{Provider, SecretHeader};
 use protocol::id::InvalidId;
 use protocol::{Destination, Function, FunctionId, Reason, SecretUse};
-use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderValue};
 
-use super::record;
+use super::record::{self, Record};
 use crate::api::types::Applications;
-use crate::api::{Api, paths};
+use crate::api::{Api, ApiResponse, paths};
+use crate::change::PlannedChange;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::options::{Options, function_and_alias, pair};
 use crate::replaced::PreviousRecord;
-use crate::{confirmation, placement, up};
+use crate::{placement, up};
 
 mod update;
 
 const EXAMPLES: &str = "\
+If the function has running instances, an update waits until their replacements are ready. If those fail to start, nothing changes.
+
 Examples:
   # A container that listens on $PORT and handles POST /.
   hearth function register hello --image hello:latest
@@ -94,6 +96,10 @@ pub struct RegisterArgs {
     /// Change an existing function; settings that you omit keep their values, unless --file replaces the whole record
     #[arg(long)]
     pub(crate) update: bool,
+
+    /// Update at once, without waiting for new instances
+    #[arg(long, requires = "update")]
+    pub(super) immediate: bool,
 
     /// Update without asking, even if work that waits in groups loses its order
     #[arg(long, requires = "update")]
@@ -253,8 +259,6 @@ pub struct RegisterArgs {
     pub(super) no_network: bool,
 }
 
-const REGISTER_HINT: &str = "to register a new function, leave out --update";
-
 const CODE: &str = "Code";
 const HEALTH: &str = "Health";
 const LIMITS: &str = "Limits";
@@ -323,43 +327,16 @@ pub(super) async fn run(
         previous = Some(PreviousRecord::read(options, &function).await?);
     } else if args.update {
         let stored = Api::config(options)?.request(function.get()).await;
-        let stored = stored.map_err(|failure| {
-            if failure.has_reason(Reason::RecordNotFound) {
-                return failure.hint(REGISTER_HINT);
-            }
-            failure
-        })?;
+        let stored = stored.map_err(hint_at_registering)?;
         let current = previous.insert(PreviousRecord(stored.json()?));
         record.body = update::merge(current.0.clone(), &record.body)?;
         revision = stored.headers.get(ETAG).cloned();
     }
-    let call = || {
-        let call = if args.update {
-            function.put()
-        } else {
-            paths::functions(space).post()
-        };
-        let call = call.raw_json(record.body.clone());
-        match &revision {
-            Some(tag) => call.header("if-match", tag),
-            None => call,
-        }
+    let response = if args.update {
+        replace(options, args, &record, revision.as_ref(), console).await?
+    } else {
+        create(options, &record).await?
     };
-    let response = confirmation::call(&Api::config(options)?, call, args.yes, console).await?;
-    if !response.status.is_success() {
-        let failure = response.failure();
-        return Err(match response.status {
-            StatusCode::NOT_FOUND if args.update && failure.has_reason(Reason::RecordNotFound) => {
-                failure.hint(REGISTER_HINT)
-            }
-            StatusCode::BAD_REQUEST | StatusCode::CONFLICT
-                if failure.has_reason(Reason::RecordExists) =>
-            {
-                failure.hint("to change it, add --update")
-            }
-            _ => failure,
-        });
-    }
     if let Some(previous) = previous {
         let subject = format!("function {} in space {space}", record.id);
         previous.report(options, &subject, &response, console)?;
@@ -382,6 +359,52 @@ pub(super) async fn run(
         .unwrap_or_default();
     console.text(&format!("{verb} {} in space {space}{digest}", record.id))?;
     Ok(())
+}
+
+async fn create(options: &Options, record: &Record) -> Result<ApiResponse, Failure> {
+    let call = paths::functions(&options.space).post();
+    let call = call.raw_json(record.body.clone());
+    let response = Api::config(options)?.request(call).await;
+    response.map_err(|failure| {
+        if failure.has_reason(Reason::RecordExists) {
+            return failure.hint("to change it, add --update");
+        }
+        failure
+    })
+}
+
+/// Replaces the stored record, if it still has this revision.
+async fn replace(
+    options: &Options,
+    args: &RegisterArgs,
+    record: &Record,
+    revision: Option<&HeaderValue>,
+    console: &mut Console<'_>,
+) -> Result<ApiResponse, Failure> {
+    let path = paths::function(&options.space, &record.id);
+    let call = || {
+        let call = path.put().raw_json(record.body.clone());
+        match revision {
+            Some(tag) => call.header("if-match", tag),
+            None => call,
+        }
+    };
+    let change = PlannedChange {
+        options,
+        awaited: format!("the new instances of {}", record.id),
+        is_immediate: args.immediate,
+    };
+    let response = change
+        .send_with_confirmation(call, args.yes, console)
+        .await?;
+    change.accept(response).map_err(hint_at_registering)
+}
+
+fn hint_at_registering(failure: Failure) -> Failure {
+    if failure.has_reason(Reason::RecordNotFound) {
+        return failure.hint("to register a new function, leave out --update");
+    }
+    failure
 }
 
 /// Publishes a durable function, so that later updates do not change the code of running workflows.

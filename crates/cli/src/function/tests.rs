@@ -200,7 +200,7 @@ fn update_puts_the_record() {
     check_ok(&outcome, "updated hello in space team, image sha256:00ff\n");
     assert_eq!(
         server.requests()[1].line,
-        "PUT /v1/spaces/team/functions/hello"
+        "PUT /v1/spaces/team/functions/hello?graceful=true"
     );
 }
 
@@ -271,7 +271,7 @@ fn update_that_needs_a_confirmation_is_sent_again_only_with_yes() {
     let request = server.requests().pop().unwrap();
     assert_eq!(
         request.line,
-        "PUT /v1/spaces/default/functions/hello?confirm=true"
+        "PUT /v1/spaces/default/functions/hello?confirm=true&graceful=true"
     );
     assert_eq!(request.header("if-match"), Some(r#""7""#));
 }
@@ -386,7 +386,10 @@ fn a_record_from_a_file_may_get_its_id_from_the_command_line() {
     ));
     assert_eq!(outcome.code, 0, "{}", outcome.err);
     let request = server.last_request();
-    assert_eq!(request.line, "PUT /v1/spaces/default/functions/hello");
+    assert_eq!(
+        request.line,
+        "PUT /v1/spaces/default/functions/hello?graceful=true"
+    );
     let body: Value = serde_json::from_str(&request.body).unwrap();
     assert_eq!(
         body,

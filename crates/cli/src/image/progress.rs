@@ -19,6 +19,7 @@ const PAUSE_MAX: Duration = Duration::from_mins(1);
 pub(crate) struct Progress {
     /// The step in messages, such as `sending`.
     step: &'static str,
+    began: Instant,
     /// Counts the bytes, also while it is hidden.
     pub(super) bar: ProgressBar,
 }
@@ -27,7 +28,8 @@ impl Progress {
     /// A step of unknown size.
     pub(crate) fn new(step: &'static str) -> Self {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
-        Self { step, bar }
+        let began = Instant::now();
+        Self { step, began, bar }
     }
 
     /// Creates a step of known size, with a progress bar if stderr is a terminal.
@@ -44,19 +46,19 @@ impl Progress {
             .with_style(style.progress_chars("=> "))
             .with_message(step)
             .with_finish(ProgressFinish::AndClear);
-        Self { step, bar }
+        let began = Instant::now();
+        Self { step, began, bar }
     }
 
     /// Awaits `work`, logging progress to `err` if no bar is visible.
     ///
     /// # Errors
-    /// When the work or a write fails.
+    /// When the work fails.
     pub(crate) async fn track<T>(
         &self,
         mut work: impl Future<Output = Result<T, Failure>> + Unpin,
         err: &mut (dyn Write + Send),
     ) -> Result<T, Failure> {
-        let began = Instant::now();
         let mut pause = PAUSE_MIN;
         loop {
             if let Ok(result) = timeout(pause, &mut work).await {
@@ -64,7 +66,8 @@ impl Progress {
                 return result;
             }
             if self.bar.is_hidden() {
-                writeln!(err, "{}", self.describe(began.elapsed()))?;
+                // A closed stream is no reason to abandon the work.
+                let _ = writeln!(err, "{}", self.describe(self.began.elapsed()));
             }
             pause = PAUSE_MAX.min(pause * 2);
         }

@@ -13,7 +13,10 @@ fn check_set(bytes: &[u8], status: &str, sent: &Value, told: &str) {
     let outcome = server.run(&format!("secret set db --file {}", file.display()));
     check_ok(&outcome, told);
     let request = server.request();
-    assert_eq!(request.line, "PUT /v1/spaces/default/secrets/db");
+    assert_eq!(
+        request.line,
+        "PUT /v1/spaces/default/secrets/db?graceful=true"
+    );
     let body: Value = serde_json::from_str(&request.body).unwrap();
     assert_eq!(body, *sent);
 }

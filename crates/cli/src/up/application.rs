@@ -140,7 +140,7 @@ impl Deploy<'_> {
                 Artifact::Image(build)
             };
             let mut spec = function.spec(&self.options.space, runs)?;
-            if self.args.no_invoke {
+            if self.args.skips_checks() {
                 spec.check = None;
                 spec.trial = false;
             }
@@ -266,8 +266,9 @@ impl Deploy<'_> {
                 send_image(options, args, image, console).await?;
             }
         }
+        let query = if args.immediate { "graceful=false" } else { "" };
         loop {
-            let failure = match self.post(spec, "", console).await {
+            let failure = match self.post(spec, query, console).await {
                 Ok(plan) => return Ok(plan),
                 Err(failure) => failure,
             };

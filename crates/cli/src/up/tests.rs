@@ -10,8 +10,8 @@ use crate::testing::{Outcome, Request, Server};
 
 const MISSING: &str = r#"{"errors":[{"message":"Function \"greet\" not found."}]}"#;
 const OURS: &str = r#"{"functionId":"greet","metadata":{"madeBy":"hearth up"}}"#;
-const ANSWER: &str = r#"{"result":{"hello":"Ada"}}"#;
-const HEADERS: &[&str] = &["x-hearth-node: n2", "x-hearth-start: cold"];
+const INVOKED: &str =
+    r#"{"function":{},"check":{"durationMs":1200,"node":"n2","result":{"hello":"Ada"}}}"#;
 
 const CAPABILITIES: &str = "GET /v1/capabilities";
 const ANY_PLATFORM: (&str, &[&str], &str) = ("200 OK", &[], "{}");
@@ -93,8 +93,8 @@ fn body(request: &Request) -> Value {
 }
 
 mod application;
+mod deploy;
 mod image;
-mod trial;
 mod workflow;
 
 const FUNCTION: &str = "/v1/spaces/default/functions/greet";
@@ -120,8 +120,7 @@ fn new_function_is_built_registered_and_invoked() {
     let server = Server::new(&[
         ("404 Not Found", &[], MISSING),
         ANY_PLATFORM,
-        ("201 Created", &[], OURS),
-        ("200 OK", HEADERS, ANSWER),
+        ("201 Created", &[], INVOKED),
     ]);
     let outcome = work.with_engine(&server, "up", "");
     assert_eq!(
@@ -133,7 +132,7 @@ fn new_function_is_built_registered_and_invoked() {
     for told in [
         "built hearth/greet:0123456789ab in ",
         "registered greet in space default\n",
-        "ran on n2 (cold start) in ",
+        "ran on n2 in ",
     ] {
         assert!(outcome.err.contains(told), "{}", outcome.err);
     }
@@ -141,15 +140,15 @@ fn new_function_is_built_registered_and_invoked() {
     let asked = [
         &format!("GET {FUNCTION}"),
         CAPABILITIES,
-        "POST /v1/spaces/default/functions",
-        "POST /invoke",
+        &format!("POST {FUNCTION}/deploy?graceful=true"),
     ];
     assert_eq!(lines(&requests), asked);
     assert_eq!(
-        body(&requests[2])["provider"]["image"],
+        body(&requests[2])["function"]["provider"]["image"],
         "hearth/greet:0123456789ab"
     );
-    assert_eq!(body(&requests[3])["payload"], "Ada");
+    assert_eq!(body(&requests[2])["check"]["invoke"], "Ada");
+    assert_eq!(requests[2].header("if-none-match"), Some("*"));
     assert_eq!(
         work.engine_calls(),
         [
@@ -303,25 +302,6 @@ fn node_without_the_image_is_sent_the_missing_layers() {
     let digest = format!("sha256:{}", digests[0]);
     let image = serde_json::json!({"digest": digest, "keep": false});
     assert_eq!(body(&requests[5]), image);
-}
-
-#[test]
-fn invocation_is_retried_until_the_function_is_known() {
-    let work = Work::new(SHORT);
-    let unknown = r#"{"error":"no such function","code":"function_not_found","component":"gateway","node":"n2","invocation":"i"}"#;
-    let server = Server::new(&[
-        ("404 Not Found", &[], MISSING),
-        ("201 Created", &[], OURS),
-        (
-            "404 Not Found",
-            &["x-hearth-error: function_not_found;gateway"],
-            unknown,
-        ),
-        ("200 OK", HEADERS, ANSWER),
-    ]);
-    let outcome = work.run(&server, "up", "--process");
-    assert_eq!(outcome.code, 0, "{}", outcome.err);
-    assert_eq!(server.requests().len(), 4);
 }
 
 #[test]

@@ -171,6 +171,8 @@ async fn missing_function_or_application_hints_at_the_other_kind() {
         "hint: for a function, use `hearth rollback web ALIAS`",
     )
     .await;
+    node.fail("restart web", "no function or application web")
+        .await;
     node.fail("releases shop --space team", " in space team.\n")
         .await;
 }
@@ -272,29 +274,32 @@ async fn rejected_process_hints_at_a_node_that_allows_it() {
 }
 
 #[tokio::test]
-async fn up_replaces_a_leftover_candidate() {
+async fn deploy_and_restart_take_one_start_and_a_broken_version_changes_nothing() {
     let node = Fixture::start().await;
-    node.succeed(&node.up("functionId = 'web'", "--no-invoke"))
-        .await;
-    let leftover = json!({
-        "functionId": "web.candidate",
-        "type": "container",
-        "provider": {"image": "app"},
-        "metadata": {"candidateOf": "web"},
-    });
-    let client = node.cluster.client(0);
-    client
-        .admin(Method::POST, "spaces/default/functions", Some(leftover))
-        .await
-        .unwrap();
-    let changed = node.up("functionId = 'web'\nenv.BUILD = '2'", "");
-    let output = node.run(&node.relayed, &changed).await;
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(
-        output.err.contains("updated web in space default"),
-        "{}",
-        output.err
-    );
+    let instances = &node.cluster.instances;
+    instances.track("web");
+    let up = |build: &str, flags: &str| {
+        let manifest =
+            format!("functionId = 'web'\nenv = {{ BUILD = '{build}', {START_MS} = '1' }}");
+        node.up(&manifest, flags)
+    };
+    for (count, build) in [(1, "v1"), (2, "v2")] {
+        node.succeed(&up(build, "")).await;
+        assert_eq!(instances.started(), count);
+    }
+    let restarted = node.run(&node.direct, "restart web").await;
+    let expected = "restarted web in space default: 1 instance\n";
+    assert_eq!(restarted.out, expected, "{}", restarted.err);
+    assert_eq!(instances.started(), 3);
+
+    let update = format!("function register web --update --env BUILD={BROKEN_BUILD}");
+    for line in [&up(BROKEN_BUILD, ""), &update] {
+        node.fail(line, "hint: the previous version stays in service")
+            .await;
+    }
+    let stored = node.run(&node.direct, "function get web").await.out;
+    assert!(stored.contains(r#""BUILD":"v2""#), "{stored}");
+    node.succeed(&format!("{update} --immediate")).await;
 }
 
 #[tokio::test]
@@ -314,7 +319,7 @@ async fn failed_release_records_its_field() {
 }
 
 #[tokio::test]
-async fn secret_that_fails_its_check_hints_at_force() {
+async fn secret_that_fails_its_check_hints_at_the_immediate_flag() {
     let node = Fixture::start().await;
     node.write("value", "hunter2");
     let set = "secret set db --file {dir}/value";
@@ -325,7 +330,7 @@ async fn secret_that_fails_its_check_hints_at_force() {
     .await;
     node.succeed("domain add shop.example web").await;
     node.write("value", "hunter3");
-    node.fail(set, "or skip it with --force").await;
+    node.fail(set, "or skip it with --immediate").await;
 }
 
 #[tokio::test]

@@ -68,6 +68,17 @@ fn release_that_needs_a_confirmation_is_sent_again_only_with_yes() {
 }
 
 #[test]
+fn only_an_immediate_release_skips_the_wait_for_instances() {
+    for (flag, query) in [("--immediate", "?graceful=false"), ("--no-invoke", "")] {
+        let server = Server::new(&[SAME]);
+        Work::new(SHOP).run(&server, "up", &format!("--process {flag}"));
+        let release = &server.requests()[1];
+        assert_eq!(release.line, format!("{POST}{query}"));
+        assert!(body(release)["functions"]["web"]["check"].is_null());
+    }
+}
+
+#[test]
 fn failed_release_prints_its_output() {
     let failed = r#"{"number":4,"status":"failed","author":"a","createdAtMs":1,"error":"web returned 500","output":"a\nb\n"}"#;
     let server = Server::new(&[SAME, BEGUN, ("200 OK", &[], failed)]);

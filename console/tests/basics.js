@@ -1,8 +1,8 @@
-// The short test of the console: signing in, the size of the first view, and text that looks like markup.
+// The short test of the console: signing in, the first view, a broken edit, a restart, and text that looks like markup.
 
 import assert from 'node:assert/strict';
 import { accessibilityCheck } from './support/accessibility.js';
-import { finish, openConsole, see, signIn, submitDialog, visit } from './support/browser.js';
+import { button, finish, openConsole, see, signIn, submitDialog, visit } from './support/browser.js';
 import {
   SPACE,
   addUser,
@@ -38,6 +38,24 @@ await step('first view', async () => {
 });
 
 await check('first-view', 'Traffic');
+
+await step('an edit that cannot start changes nothing, and a restart replaces the instance', async () => {
+  const path = `${SPACE}/functions/catalog`;
+  const before = await api('GET', path);
+  await visit(page, 'functions/catalog/settings');
+  await button(page, 'Edit').click();
+  const dialog = page.getByRole('dialog');
+  await dialog.getByLabel('Record').fill(JSON.stringify(record('catalog', { DATABASE: 'db-missing' })));
+  await button(dialog, 'Save').click();
+  await see(dialog.getByRole('alert'), 'nothing was changed');
+  await button(dialog, 'Cancel').click();
+  assert.deepEqual(await api('GET', path), before);
+  const { versions } = await api('GET', `${path}/versions`);
+  assert.doesNotMatch(JSON.stringify(versions), /db-missing/);
+  assert.ok((await invoke(nodes[0], 'catalog')).ok);
+  await submitDialog(page, 'Restart');
+  await see(page, /Restarted \d+ instances? of catalog/);
+});
 
 await step('markup, direction marks and long lines stay text', async () => {
   const echo = record('echo', { DATABASE: 'db-old', ECHO: FOREIGN, DELAY_MS: '50' });

@@ -87,6 +87,14 @@ await step('edit a function, and keep its previous settings', async () => {
   assert.equal((await api('GET', `${path}/versions/1`)).function.metadata, undefined);
 });
 
+await step('a rollback keeps the settings that it replaces', async () => {
+  await visit(page, 'functions/send-receipt/versions');
+  await submitDialog(page, 'Roll back to this version');
+  await see(page, 'Before the rollback to version 1');
+  const kept = await api('GET', `${SPACE}/functions/send-receipt/versions/2`);
+  assert.deepEqual(kept.function.metadata, { team: 'billing' });
+});
+
 await step('a secret is not shown again, and deleting it takes its name', async () => {
   await visit(page, 'secrets');
   await submitDialog(page, 'Set secret', { Name: 'db-password', Value: 'hunter2' });

@@ -6,6 +6,9 @@ type Children = import('preact').ComponentChildren;
 /** The text fields of a form, by name. */
 type Fields = Record<string, string>;
 
+/** Submits a dialog, and returns the message of its success. The signal is aborted when the dialog closes. */
+type Submit = (fields: Fields, closed: AbortSignal) => Promise<string>;
+
 /** What the address of the page names: `#/PAGE/ID/TAB?space=SPACE&QUERY`. */
 interface Route {
   page: string;

@@ -13,24 +13,27 @@ import { announce } from './Toast.js';
  * @param {'primary' | 'danger'} [props.tone]
  * @param {boolean} [props.isQuery] whether it changes nothing, so that viewers see it too
  * @param {(closed: AbortSignal) => void} [props.onOpen] starts what should last only while it is open
- * @param {(fields: Fields) => Promise<string>} props.onSubmit returns the message of its success
+ * @param {Submit} props.onSubmit
+ * @param {string} [props.waiting] shown until the request finishes
  * @param {Children} props.children
  */
-export function DialogButton({ label, title = label, submit = label, tone, isQuery, onOpen, onSubmit, children }) {
+export function DialogButton(props) {
+  const { label, title = label, submit = label, tone, isQuery, onOpen, onSubmit, waiting, children } = props;
   const [isOpen, setOpen] = useState(false);
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
+  const closed = useRef(new AbortController());
   useLayoutEffect(() => {
     if (!isOpen) return;
     dialog.current?.showModal();
-    const closed = new AbortController();
-    onOpen?.(closed.signal);
-    return () => closed.abort();
+    closed.current = new AbortController();
+    onOpen?.(closed.current.signal);
+    return () => closed.current.abort();
   }, [isOpen]);
   const close = () => dialog.current?.close();
 
   /** @param {Fields} fields */
   async function finish(fields) {
-    const message = await onSubmit(fields);
+    const message = await onSubmit(fields, closed.current.signal);
     close();
     announce(message);
   }
@@ -42,7 +45,7 @@ export function DialogButton({ label, title = label, submit = label, tone, isQue
       isOpen &&
       html`
       <dialog ref=${dialog} aria-label=${plain(title)} onClose=${() => setOpen(false)}>
-        <${Form} submit=${submit} danger=${tone === 'danger'} onSubmit=${finish} buttons=${cancel}>
+        <${Form} submit=${submit} danger=${tone === 'danger'} onSubmit=${finish} waiting=${waiting} buttons=${cancel}>
           <h2>${plain(title)}</h2>
           ${children}
         <//>

@@ -4,9 +4,9 @@ import { ErrorNotice } from './ErrorNotice.js';
 
 /**
  * A form that is sent once at a time, and shows why it failed. The fields include the button that sent it.
- * @param {{ submit: string, danger?: boolean, onSubmit: (fields: Fields) => Promise<void>, buttons?: Children, children: Children }} props
+ * @param {{ submit: string, danger?: boolean, onSubmit: (fields: Fields) => Promise<void>, waiting?: string, buttons?: Children, children: Children }} props
  */
-export function Form({ submit, danger, onSubmit, buttons, children }) {
+export function Form({ submit, danger, onSubmit, waiting, buttons, children }) {
   const [{ isBusy, error }, setState] = useState(/** @type {{ isBusy?: boolean, error?: unknown }} */ ({}));
 
   /** @param {SubmitEvent & { currentTarget: HTMLFormElement }} event */
@@ -26,6 +26,7 @@ export function Form({ submit, danger, onSubmit, buttons, children }) {
   return html`
     <form class="stack" onSubmit=${handleSubmit}>
       ${children}
+      ${isBusy && waiting && html`<p class="notice" role="status">${waiting}</p>`}
       <${ErrorNotice} error=${error} />
       <div class="row">
         <button class=${danger ? 'danger' : 'primary'} aria-disabled=${isBusy}>${submit}</button>

@@ -90,26 +90,29 @@ export async function sendChecked(path, options) {
  * @param {string} path
  * @param {unknown} [body]
  * @param {Fields} [headers]
+ * @param {AbortSignal} [signal] replaces the default timeout
  */
-export async function request(method, path, body, headers) {
-  const response = await sendChecked(path, { method, body, headers });
+export async function request(method, path, body, headers, signal) {
+  const response = await sendChecked(path, { method, body, headers, signal });
   return response.status === 204 ? undefined : response.json();
 }
 
 /**
  * Like `request`. If the node requires a confirmation, shows the user what is at stake, and asks.
  * @param {string} method
- * @param {string} path without a query
+ * @param {string} path
  * @param {unknown} [body]
  * @param {Fields} [headers]
+ * @param {AbortSignal} [signal]
  */
-export async function requestOrAsk(method, path, body, headers) {
+export async function requestOrAsk(method, path, body, headers, signal) {
+  const url = `${path}${path.includes('?') ? '&' : '?'}confirm=`;
   try {
-    return await request(method, `${path}?confirm=false`, body, headers);
+    return await request(method, `${url}false`, body, headers, signal);
   } catch (error) {
     const needsConfirmation = error instanceof ApiError && error.reason === 'confirmation_required';
     if (!needsConfirmation || !confirm(`${error.message}\n\nContinue?`)) throw error;
-    return request(method, `${path}?confirm=true`, body, headers);
+    return request(method, `${url}true`, body, headers, signal);
   }
 }
 

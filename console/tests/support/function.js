@@ -1,4 +1,4 @@
-// The function of the tests. It answers with its payload after DELAY_MS, or fails because of its DATABASE.
+// The function of the tests. It answers with its payload after DELAY_MS, or fails or crashes because of its DATABASE.
 
 import { createServer } from 'node:http';
 import { text } from 'node:stream/consumers';
@@ -6,6 +6,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 const { PORT, DATABASE, DELAY_MS = 0, ECHO, STDERR } = process.env;
 let calls = 0;
+
+if (DATABASE === 'db-missing') throw new Error('no such database');
 
 createServer(async (request, response) => {
   const payload = await text(request);

@@ -1,5 +1,6 @@
 import { Page } from '../../components/Page.js';
 import { Pending } from '../../components/Pending.js';
+import { RestartButton } from '../../components/RestartButton.js';
 import { completeApplications } from '../../lib/applications.js';
 import { functionsOf } from '../../lib/health.js';
 import { html } from '../../lib/html.js';
@@ -32,8 +33,10 @@ export function ApplicationPage({ space, id }) {
     ...functions.flatMap((row) => functionProblem(space, row) ?? []),
     ...[application && releaseProblem(space, application)].flatMap((problem) => problem ?? []),
   ];
+  const path = spacePath(space, 'applications', id);
+  const actions = application?.release && html`<${RestartButton} name=${id} path=${path} />`;
   return html`
-    <${Page} title=${id} about=${about} live=${live}>
+    <${Page} title=${id} about=${about} actions=${actions} live=${live}>
       <${Pending} resource=${resource} />
       ${
         application &&

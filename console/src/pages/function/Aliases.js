@@ -1,6 +1,6 @@
 import { Card } from '../../components/Card.js';
+import { ChangeButton, changeUrl } from '../../components/ChangeButton.js';
 import { DeleteButton } from '../../components/DeleteButton.js';
-import { DialogButton } from '../../components/DialogButton.js';
 import { Empty } from '../../components/Empty.js';
 import { Field } from '../../components/Field.js';
 import { Pending } from '../../components/Pending.js';
@@ -17,12 +17,18 @@ export function Aliases({ path, versions }) {
   /** @param {string} name */
   const pathOf = (name) => `${path}/aliases/${encodeURIComponent(name)}`;
 
-  /** @param {Fields} fields */
-  async function set({ name, version, second, percent }) {
+  /** @type {Submit} */
+  async function set(fields, closed) {
+    const { name, version, second, percent } = fields;
     const { description } = list.data?.aliases.find((alias) => alias.name === name) ?? {};
     const weights = Number(percent) ? { [second]: Number(percent) / 100 } : undefined;
-    return report(await request('PUT', pathOf(name), { version: Number(version), weights, description }));
+    const body = { version: Number(version), weights, description };
+    return report(await request('PUT', changeUrl(pathOf(name), fields), body, {}, closed));
   }
+
+  /** @type {(name: string) => Submit} */
+  const rollBack = (name) => async (fields, closed) =>
+    report(await request('POST', changeUrl(`${pathOf(name)}/rollback`, fields), undefined, {}, closed));
 
   /** @param {Api['Alias']} alias */
   function report(alias) {
@@ -42,7 +48,7 @@ export function Aliases({ path, versions }) {
         ${
           previous &&
           html`
-          <${DialogButton} label="Roll back" title="Roll back ${name}" onSubmit=${() => request('POST', `${pathOf(name)}/rollback`).then(report)}>
+          <${ChangeButton} label="Roll back" title="Roll back ${name}" onSubmit=${rollBack(name)}>
             <p>All calls to this alias will go to ${plain(describeTarget(previous))}. A second rollback undoes this.</p>
           <//>
         `
@@ -52,7 +58,7 @@ export function Aliases({ path, versions }) {
     },
   ];
   const setButton = html`
-    <${DialogButton} label="Set alias" submit="Save" onSubmit=${set}>
+    <${ChangeButton} label="Set alias" submit="Save" onSubmit=${set}>
       <${Field} label="Name" name="name" placeholder="prod" hint="An alias with this name is replaced." required />
       <${Field} label="Version" name="version" options=${versions} />
       <${Field} label="Percentage of calls for a second version" name="percent" type="number" min="0" max="100" placeholder="0" />

@@ -2,6 +2,7 @@ import { ApplicationLink } from '../../components/ApplicationLink.js';
 import { FunctionBadges } from '../../components/Badge.js';
 import { Page } from '../../components/Page.js';
 import { Pending } from '../../components/Pending.js';
+import { RestartButton } from '../../components/RestartButton.js';
 import { Time } from '../../components/Time.js';
 import { expectedCopies, hasFunction, readApplications } from '../../lib/applications.js';
 import { plain } from '../../lib/format.js';
@@ -62,7 +63,12 @@ export function FunctionPage(route) {
   const about =
     record &&
     html`<${FunctionBadges} state=${live.activity ? functionState(live.activity.functions[0], copies) : 'unknown'} isPaused=${Boolean(record.pausedAtMs)} /> ${record.durable && 'durable '}${record.type}${isWorker && ' worker'} · ${plain(describeSource(record), 100)}`;
-  const actions = record && !isWorker && html`<${PauseButton} ...${{ id, path, record, reload }} />`;
+  const actions =
+    record &&
+    html`
+      <${RestartButton} name=${id} path=${path} />
+      ${!isWorker && html`<${PauseButton} ...${{ id, path, record, reload }} />`}
+    `;
   return html`
     <${Page} title=${id} about=${about} actions=${actions} live=${live}>
       <${Pending} resource=${resource} />

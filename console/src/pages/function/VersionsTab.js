@@ -48,7 +48,7 @@ export function VersionsTab(props) {
       title: 'Actions',
       kind: 'actions',
       cell: (row) => html`
-        ${differences(row) && html`<${RestoreVersion} ...${props} published=${row} />`}
+        ${differences(row) && html`<${RestoreVersion} ...${props} published=${row} onDone=${list.reload} />`}
         <${DeleteButton} name="${props.id}:${row.version}" target="${path}/versions/${row.version}" onDone=${list.reload} />
       `,
     },

@@ -1,6 +1,6 @@
 import { Card } from '../../components/Card.js';
+import { ChangeButton, changeUrl } from '../../components/ChangeButton.js';
 import { DeleteButton } from '../../components/DeleteButton.js';
-import { DialogButton } from '../../components/DialogButton.js';
 import { Empty } from '../../components/Empty.js';
 import { Field } from '../../components/Field.js';
 import { Page } from '../../components/Page.js';
@@ -17,19 +17,20 @@ export function SecretsPage({ space }) {
   /** @type {Resource<Api['Secrets']>} */
   const list = useResource(spacePath(space, 'secrets'));
 
-  /** @param {Fields} fields */
-  async function save({ name, value }) {
-    await request('PUT', spacePath(space, 'secrets', name), { value });
+  /** @type {Submit} */
+  async function save(given, closed) {
+    const { name, value } = given;
+    await request('PUT', changeUrl(spacePath(space, 'secrets', name), given), { value }, {}, closed);
     list.reload();
     return `Saved ${name}.`;
   }
 
-  /** @param {string} name */
-  async function restore(name) {
-    await request('POST', spacePath(space, 'secrets', name, 'restore'));
+  /** @type {(name: string) => Submit} */
+  const restore = (name) => async (given, closed) => {
+    await request('POST', changeUrl(spacePath(space, 'secrets', name, 'restore'), given), undefined, {}, closed);
     list.reload();
     return `Restored ${name}.`;
-  }
+  };
 
   /** @param {string} [name] */
   const fields = (name) => html`
@@ -45,10 +46,10 @@ export function SecretsPage({ space }) {
       title: 'Actions',
       kind: 'actions',
       cell: ({ name, restorableUntil }) => html`
-        <${DialogButton} label="Replace" title="Replace ${name}" submit="Save" onSubmit=${save}>${fields(name)}<//>
+        <${ChangeButton} label="Replace" title="Replace ${name}" submit="Save" onSubmit=${save}>${fields(name)}<//>
         ${
           restorableUntil &&
-          html`<${DialogButton} label="Restore" title="Restore ${name}" onSubmit=${() => restore(name)}>
+          html`<${ChangeButton} label="Restore" title="Restore ${name}" onSubmit=${restore(name)}>
           <p>The secret gets its previous value back, and the functions that use it are restarted.</p>
         <//>`
         }
@@ -56,7 +57,7 @@ export function SecretsPage({ space }) {
       `,
     },
   ];
-  const actions = html`<${DialogButton} label="Set secret" submit="Save" tone="primary" onSubmit=${save}>${fields()}<//>`;
+  const actions = html`<${ChangeButton} label="Set secret" submit="Save" tone="primary" onSubmit=${save}>${fields()}<//>`;
   return html`
     <${Page} title="Secrets" about="Space: ${space}" actions=${actions}>
       <${Card}>

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use protocol::ClusterVersion;
 use serde_json::json;
@@ -43,12 +44,13 @@ const NODES: usize = 3;
 /// The functions, and the milliseconds of a call. Long calls outlast `node.drain_delay`, so some run when the listeners close.
 const FUNCTIONS: [(&str, u64); 3] = [("short", 25), ("medium", 200), ("long", 2_500)];
 
-const CALLERS_PER_FUNCTION: usize = 6;
+/// With more load, unoptimised nodes on two slow cores starve until their peers declare them dead.
+const CALLERS_PER_FUNCTION: usize = 4;
 
 const WRITERS: usize = 5;
 
 /// The time between two events of a writer.
-const EVENT_INTERVAL: Duration = Duration::from_millis(50);
+const EVENT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long the cluster serves with each number of upgraded nodes.
 const STAGE: Duration = Duration::from_secs(10);
@@ -157,34 +159,63 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
     symlink(&new, &installed)?;
     progress(&format!("{NODES} nodes run {}", old.display()));
 
-    let volume = Box::pin(Volume::start(&sandbox)).await?;
+    let result = Box::pin(upgrade_under_load(
+        &sandbox,
+        [old, &new],
+        workflow,
+        progress,
+    ))
+    .await;
+    if result.as_ref().is_ok_and(Outcome::is_ok) {
+        return result;
+    }
+    sandbox.preserve_logs();
+    let kept = sandbox.dir().to_owned();
+    let mut outcome =
+        result.with_context(|| format!("all logs and data are kept in {}", kept.display()))?;
+    outcome.kept = Some(kept);
+    Ok(outcome)
+}
+
+/// Gives the old nodes their work, upgrades them, and checks the results.
+async fn upgrade_under_load(
+    sandbox: &Sandbox,
+    [old, new]: [&Path; 2],
+    workflow: &Path,
+    progress: fn(&str),
+) -> anyhow::Result<Outcome> {
+    let volume = Box::pin(Volume::start(sandbox)).await?;
     for (id, _) in FUNCTIONS {
         let record = Record::process(id, "sleep").concurrency(64);
         sandbox.register(&record).await;
     }
     let mut deploys = Deploys::default();
-    deploys.deploy(&sandbox, old, &sandbox.node(0)).await;
+    deploys.deploy(sandbox, old, &sandbox.node(0)).await;
+    ensure!(
+        deploys.failures.is_empty(),
+        "the old version failed:\n{deploys}"
+    );
     let ledger = Arc::new(Ledger::open(&sandbox.dir().join("history")));
     let host = Ipv4Addr::LOCALHOST.into();
     let subscriber = Subscriber::start(host, Behaviour::Steady, 0, Arc::clone(&ledger)).await;
-    Box::pin(subscribe(&sandbox, &subscriber, Behaviour::Steady)).await;
-    let balancer = LoadBalancer::start(&sandbox).await?;
+    Box::pin(subscribe(sandbox, &subscriber, Behaviour::Steady)).await;
+    let balancer = LoadBalancer::start(sandbox).await?;
     let entry = &balancer.entry;
-    let heavy_load = Box::pin(HeavyLoad::register_and_start(&sandbox, Scale::FULL)).await;
-    let groups = Box::pin(Groups::start(&sandbox, &ledger)).await?;
-    let waiting = Box::pin(Waiting::start(&sandbox, workflow)).await?;
+    let heavy_load = Box::pin(HeavyLoad::register_and_start(sandbox, Scale::FULL)).await;
+    let groups = Box::pin(Groups::start(sandbox, &ledger)).await?;
+    let waiting = Box::pin(Waiting::start(sandbox, workflow)).await?;
+    progress("the volume has data, and jobs and workflows wait");
 
     let loads = FUNCTIONS.map(|(id, ms)| {
         let targets = Targets::Each(vec![entry.clone()]);
         let payload = move |_: u64| json!({ "ms": ms });
-        Load::start(targets, CALLERS_PER_FUNCTION, id, payload)
+        Load::start(targets, CALLERS_PER_FUNCTION, id, payload).paced()
     });
     let stop = CancellationToken::new();
     let writers = (0..WRITERS).map(|writer| emit_events(entry, writer, &ledger, &stop));
     let upgrade = Box::pin(async {
-        let binaries = [old, new.as_path()];
         let upgraded_ms =
-            upgrade_nodes(&sandbox, &heavy_load, &mut deploys, binaries, progress).await;
+            upgrade_nodes(sandbox, &heavy_load, &mut deploys, [old, new], progress).await;
         stop.cancel();
         upgraded_ms
     });
@@ -195,11 +226,11 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
     let heavy_history = heavy_load.stop(Vec::new()).await;
     heavy_history.save(sandbox.dir());
     groups.resume(entry).await?;
-    let volume_error = Box::pin(volume.check(&sandbox)).await.err();
+    let volume_error = Box::pin(volume.check(sandbox)).await.err();
     let ends = Box::pin(waiting.finish(upgraded_ms)).await;
     let findings = Box::pin(wait_delivered(&sandbox.nodes(), &ledger)).await;
 
-    let mut outcome = Outcome {
+    Ok(Outcome {
         calls: calls.into_iter().flatten().collect(),
         failed_emits: failed_emits.into_iter().flatten().collect(),
         findings,
@@ -208,12 +239,7 @@ pub async fn run(old: &Path, workflow: &Path, progress: fn(&str)) -> anyhow::Res
         deploys,
         volume_error,
         kept: None,
-    };
-    if !outcome.is_ok() {
-        sandbox.preserve_logs();
-        outcome.kept = Some(sandbox.dir().to_owned());
-    }
-    Ok(outcome)
+    })
 }
 
 /// Starts etcd and the nodes.
@@ -256,6 +282,7 @@ async fn upgrade_nodes(
             deploys.deploy(sandbox, old, node).await;
             deploys.deploy(sandbox, new, last).await;
         });
+        progress(deploys.to_string().trim_end());
         heavy_load.wait_warm().await;
         assert_eq!(cluster_version(node).await.as_ref(), Ok(&before));
     }
@@ -284,8 +311,9 @@ async fn upgrade_nodes(
     sandbox.wait_settled().await;
     deploys.deploy(sandbox, new, last).await;
 
+    // If the function is not warm, the checks report why.
     let name = heavy_load.wait_warm().await;
-    let node = sandbox.named(&name.expect("the slow function is warm"));
+    let node = sandbox.named(name.as_deref().unwrap_or_else(|| last.name()));
     drain(&node).await;
     start(&node).await;
     progress(&format!("{} has restarted once more", node.name()));

@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::json;
 use tokio::process::Command;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::WAIT_MAX;
 use super::waiting::{expect, read, submit};
@@ -77,7 +78,10 @@ async fn up(sandbox: &Sandbox, program: &Path, entry: &Node, release: &str) -> a
     command.current_dir(write_manifest(sandbox, release)?);
     command.args(["--api", &entry.config_url("")]);
     command.arg("--token-file").arg(sandbox.dir().join("token"));
-    let output = command.args(["up", "--process"]).output().await?;
+    command.args(["up", "--process"]);
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    let output = timeout(WAIT_MAX, command.output()).await;
+    let output = output.with_context(|| format!("the command took more than {WAIT_MAX:?}"))??;
     ensure!(output.status.success(), "{output:?}");
     Ok(())
 }

@@ -28,7 +28,7 @@ const JOB_FUNCTION: &str = "reminder";
 const WORKFLOW_FUNCTION: &str = "workflow";
 
 /// The delay of a job and the wait of a workflow. The last node should be upgraded before they end.
-const DELAY_SECONDS: u32 = 200;
+const DELAY_SECONDS: u32 = 300;
 
 /// The result of a job and of a callback.
 const RESULT: &str = "done";

@@ -26,9 +26,10 @@ async fn migration_of_etcd_survives_a_kill_after_each_commit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeat_migration_of_older_etcd_survives_a_kill_after_each_commit() {
-    let prefixes = ["applications", "domains", "functions", "versions"];
+    let prefixes = ["applications", "domains", "functions"];
     check_kills_with_etcd(Release::Applications, &prefixes).await;
-    check_kills_with_etcd(Release::Packages, &["subscriptions", "functions"]).await;
+    let prefixes = ["subscriptions", "functions", "versions"];
+    check_kills_with_etcd(Release::Packages, &prefixes).await;
 }
 
 /// The embedded store cannot be held at a commit, so this test races the node, and needs an idle machine.
@@ -171,6 +172,7 @@ async fn list(node: &Node, path: &str, field: &str) -> Vec<Value> {
 }
 
 /// Kills the node once for each key prefix, when etcd has committed its migrated records and the node has no response yet.
+/// Each prefix needs a record that is migrated at the start. Later, other writes could be mistaken for the migration's.
 async fn check_kills_with_etcd(release: Release, prefixes: &[&str]) {
     let fixture = Fixture {
         release,

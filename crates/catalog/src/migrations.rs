@@ -50,6 +50,8 @@ struct Marker {
 struct Rewrite {
     entry: Entry,
     value: Vec<u8>,
+    /// Whether the function cannot get a user namespace, so that its owner must be warned.
+    keeps_host_root: bool,
 }
 
 /// The result of one pass over the store.
@@ -135,14 +137,11 @@ impl Rewrite {
             records::fill(&mut record, &["created"], entry.revision.0);
         }
         let is_host_root = |function: &Value| function["sandbox"]["userNamespace"] == false;
-        if is_host_root(&record) && !is_host_root(&stored) {
-            tracing::warn!(
-                key = entry.key,
-                "function keeps running as the host's root, for a capability or a shared volume: add sandbox.userNamespace = false to its manifest"
-            );
-        }
-        let value = encode(&record);
-        Some(Self { entry, value })
+        Some(Self {
+            value: encode(&record),
+            keeps_host_root: is_host_root(&record) && !is_host_root(&stored),
+            entry,
+        })
     }
 
     /// The function before and after the rewrite, if that replaces its instances.
@@ -224,13 +223,26 @@ async fn commit(store: &dyn Store, batch: Vec<Rewrite>) -> Result<(), store::Err
     };
     let count = batch.len();
     let mut transaction = Transaction::default();
-    for Rewrite { entry, value } in batch {
+    let mut host_root_keys = Vec::new();
+    for Rewrite {
+        entry,
+        value,
+        keeps_host_root,
+    } in batch
+    {
+        host_root_keys.extend(keeps_host_root.then(|| entry.key.clone()));
         let precondition = (entry.key.clone(), Precondition::At(entry.revision));
         transaction.preconditions.push(precondition);
         transaction.writes.push(Write::Put(entry.key, value.into()));
     }
     if store.try_commit(transaction).await? {
         tracing::info!(first_key, count, "migrated stored records");
+        for key in host_root_keys {
+            tracing::warn!(
+                key,
+                "function keeps running as the host's root, for a capability or a shared volume: add sandbox.userNamespace = false to its manifest"
+            );
+        }
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use boxed_async::boxed_async;
 use protocol::Effect;
 use serde_json::json;
 use store::{FaultyStore, Listing, MemoryStore, Revision, Watch};
+use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use super::*;
 use crate::backup::{Backup, Records};
@@ -81,6 +82,29 @@ impl FailingStore {
         write(&store.records, records).await;
         store
     }
+}
+
+/// Counts the warnings that are logged.
+#[derive(Default)]
+struct WarningCounter(AtomicUsize);
+
+impl Subscriber for WarningCounter {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        *metadata.level() == Level::WARN
+    }
+
+    fn event(&self, _: &Event<'_>) {
+        self.0.fetch_add(1, Ordering::SeqCst);
+    }
+
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+    fn enter(&self, _: &span::Id) {}
+    fn exit(&self, _: &span::Id) {}
 }
 
 fn with(mut record: Value, fields: &Value) -> Value {
@@ -405,6 +429,25 @@ async fn deferred_functions_keep_their_instances_until_they_are_committed() {
         .unwrap();
     assert!(deferred.is_empty());
     assert_eq!(read(&store).await, expected(&records).await);
+}
+
+#[tokio::test]
+async fn warning_about_the_hosts_root_is_logged_once() {
+    let warnings = Arc::new(WarningCounter::default());
+    let _guard = tracing::subscriber::set_default(Arc::clone(&warnings));
+    let store = MemoryStore::new();
+    let fields = json!({"sandbox": {"capabilities": ["NET_ADMIN"]}});
+    write(&store, &numbered_functions(1, &fields).collect()).await;
+    let pass = || run(&store, ClusterVersion::CURRENT, |_| true);
+
+    // The second result is stale by the time it is committed, as if another node had been faster.
+    let deferred = [pass().await.unwrap(), pass().await.unwrap()];
+    assert_eq!(warnings.0.load(Ordering::SeqCst), 0);
+    for function in deferred.into_iter().flatten() {
+        function.commit(&store).await.unwrap();
+    }
+    assert!(pass().await.unwrap().is_empty());
+    assert_eq!(warnings.0.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]

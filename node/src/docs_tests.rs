@@ -12,9 +12,8 @@ use crate::telemetry::meters::{METERS, Meter};
 /// Set this environment variable to rewrite generated pages instead of comparing them.
 const REGENERATE: &str = "HEARTH_REGENERATE";
 
-/// Names that look like metrics but are not: a former crate, plugin exports, a Prometheus label, and a prefix.
-const NOT_METRICS: [&str; 6] = [
-    "gateway_events",
+/// Names that look like metrics but are not: plugin exports, a Prometheus label, and a prefix.
+const NOT_METRICS: [&str; 5] = [
     "hearth_alloc",
     "hearth_handle",
     "hearth_hooks",

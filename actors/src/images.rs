@@ -355,7 +355,7 @@ impl Capabilities for Images {
         announced.chain(self.own_capacity.clone()).collect()
     }
 
-    async fn isolation_gap(&self) -> Option<String> {
+    async fn missing_isolation(&self) -> Option<String> {
         if let Some(missing) = self.missing_isolation().await {
             return Some(format!("this node lacks {missing}"));
         }

@@ -285,8 +285,8 @@ impl Catalog {
         if self.has_admin_rights() || !matches!(function.provider, Provider::Container(_)) {
             return Ok(());
         }
-        let gap = self.cluster.isolation_gap().await;
-        self.require_admin_for(gap.map(Privilege::Unisolated))
+        let missing = self.cluster.missing_isolation().await;
+        self.require_admin_for(missing.map(Privilege::Unisolated))
     }
 
     /// Like [`Catalog::require_isolation`], but allows what is already deployed: the code of the previous record or

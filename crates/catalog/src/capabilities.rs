@@ -141,7 +141,7 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     }
 
     /// Names a live node whose containers lack isolation, and what they lack, unless its operator has accepted that.
-    async fn isolation_gap(&self) -> Option<String> {
+    async fn missing_isolation(&self) -> Option<String> {
         None
     }
 

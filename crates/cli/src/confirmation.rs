@@ -36,7 +36,7 @@ pub(crate) fn obtain(
     has_yes_flag: bool,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    if !has_yes_flag && !can_ask(console) {
+    if !has_yes_flag && !can_prompt(console) {
         return Err(rejection.hint("nothing was changed; to go ahead anyway, add --yes"));
     }
     writeln!(console.err, "{}", rejection.message)?;
@@ -47,7 +47,7 @@ pub(crate) fn obtain(
 }
 
 /// Whether a person can see a question and respond to it.
-pub(crate) fn can_ask(console: &Console<'_>) -> bool {
+pub(crate) fn can_prompt(console: &Console<'_>) -> bool {
     console.is_watched && io::stdin().is_terminal()
 }
 

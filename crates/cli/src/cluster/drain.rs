@@ -64,7 +64,7 @@ pub(super) async fn run(
     let node = &args.node;
     if args.move_volumes {
         volume::move_off(&api, node, console).await?;
-    } else if !args.yes && confirmation::can_ask(console) && !is_drained(&api, node).await? {
+    } else if !args.yes && confirmation::can_prompt(console) && !is_drained(&api, node).await? {
         confirm_stop(node, &volume::used_on(&api, node).await?, console)?;
     }
     let drained = drain_and_wait(&api, node, args.force, args.wait, console).await?;

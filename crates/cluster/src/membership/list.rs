@@ -28,7 +28,7 @@ mod record;
 mod tests;
 
 pub use record::ListedMember;
-use record::{HeardNode, Observation, Record};
+use record::{GossipedNode, Observation, Record};
 
 const KEY: &str = "cluster/members";
 
@@ -349,13 +349,13 @@ impl MemberList {
 
     fn observe(&self) -> Observation {
         let now_ms = now_ms();
-        let own = HeardNode {
+        let own = GossipedNode {
             member: self.own.clone(),
             is_alive: true,
         };
         let mut nodes = BTreeMap::from([(self.node_id.to_string(), own)]);
         for (id, peer) in self.heard.borrow().iter() {
-            nodes.insert(id.to_string(), HeardNode::new(peer, now_ms));
+            nodes.insert(id.to_string(), GossipedNode::new(peer, now_ms));
         }
         let machines = match &self.source {
             MemberSource::Stored => None,

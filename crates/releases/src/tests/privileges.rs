@@ -316,7 +316,7 @@ impl Capabilities for Firewalled {
         self.resolve_image(image).await
     }
 
-    async fn isolation_gap(&self) -> Option<String> {
+    async fn missing_isolation(&self) -> Option<String> {
         let has_failed = self.has_failed.load(Ordering::SeqCst);
         has_failed.then(|| "node n2 lacks the firewall".to_owned())
     }

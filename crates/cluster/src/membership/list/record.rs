@@ -47,14 +47,14 @@ pub struct ListedMember {
 #[derive(Debug)]
 pub(super) struct Observation {
     /// The nodes that gossip knows, including this one, by node ID.
-    pub(super) nodes: BTreeMap<String, HeardNode>,
+    pub(super) nodes: BTreeMap<String, GossipedNode>,
     /// The names of all members, if something other than the record defines them.
     pub(super) machines: Option<Vec<String>>,
     pub(super) now_ms: u64,
 }
 
 #[derive(Debug)]
-pub(super) struct HeardNode {
+pub(super) struct GossipedNode {
     pub(super) member: ListedMember,
     pub(super) is_alive: bool,
 }
@@ -150,7 +150,7 @@ impl Observation {
     }
 }
 
-impl HeardNode {
+impl GossipedNode {
     pub(super) fn new(peer: &Member, now_ms: u64) -> Self {
         let state = &peer.state;
         Self {

@@ -38,7 +38,7 @@ impl Fixture {
         fixture
             .put("peers/n2", r#"{"address":"127.0.0.1:1"}"#)
             .await;
-        fixture.hear(version);
+        fixture.receive_gossip(version);
         fixture
     }
 
@@ -46,7 +46,7 @@ impl Fixture {
         self.store.put(key, value.into(), None).await.unwrap();
     }
 
-    fn hear(&self, version: ClusterVersion) {
+    fn receive_gossip(&self, version: ClusterVersion) {
         let mut peer = scripted::member("n2", &[]);
         peer.state.cluster_version = version;
         peer.generation = Generation(version.0.into());
@@ -127,7 +127,7 @@ async fn old_node_is_shut_out_instead_of_refusing_a_restart() {
     for (first, later) in [(OLD, TOO_OLD), (NEW, OLD)] {
         let mut fixture = Fixture::with_peer(first).await;
         fixture.start_admitted().await;
-        fixture.hear(later);
+        fixture.receive_gossip(later);
         let list = fixture.start_admitted().await;
         settle().await;
         assert_eq!(*list.version().borrow(), Some(first));
@@ -172,7 +172,7 @@ async fn remembered_peer_counts_if_no_peer_is_announced() {
     std::fs::write(file, r#"["127.0.0.1:1"]"#).unwrap();
     let list = fixture.start_admitted().await;
     assert_eq!(list.status().unwrap().held_back_by, ["127.0.0.1:1"]);
-    fixture.hear(NEW);
+    fixture.receive_gossip(NEW);
     settle().await;
     assert_eq!(*list.version().borrow(), Some(NEW));
 }
@@ -181,7 +181,7 @@ async fn remembered_peer_counts_if_no_peer_is_announced() {
 async fn version_survives_a_restored_or_wiped_store() {
     let mut fixture = Fixture::with_peer(NEW).await;
     let _list = fixture.start_admitted().await;
-    fixture.hear(OLD);
+    fixture.receive_gossip(OLD);
     fixture.put(KEY, r#"{"version":2,"later":true}"#).await;
     settle().await;
     let stored = fixture.stored().await.unwrap();

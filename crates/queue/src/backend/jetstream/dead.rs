@@ -98,7 +98,7 @@ impl Shared {
     async fn write_dlq_entry(&self, id: DeliveryId, body: Bytes) -> Option<WrittenDlqEntry> {
         let subject = self.names.dlq_subject(id);
         let mut backoff = WRITE_BACKOFF;
-        let mut must_take_turns = self.may_drop_letters();
+        let mut must_take_turns = self.may_drop_dead_letters();
         loop {
             let _turn = if must_take_turns {
                 Some(
@@ -127,7 +127,7 @@ impl Shared {
     }
 
     /// Whether the server can accept a letter beyond the stream's byte limit, and then drop the oldest one.
-    fn may_drop_letters(&self) -> bool {
+    fn may_drop_dead_letters(&self) -> bool {
         !streams::keeps_replicas(&self.api.version())
     }
 
@@ -149,7 +149,7 @@ impl Shared {
         subject: &str,
         body: Bytes,
     ) -> Result<Option<WrittenDlqEntry>, RequestError> {
-        if self.may_drop_letters() {
+        if self.may_drop_dead_letters() {
             self.check_dlq_room(body.len()).await?;
         }
         let headers = self.owner_headers();

@@ -8,7 +8,7 @@ fn address(number: u16) -> SocketAddr {
 }
 
 /// The running node `n<number>`, with its ID. An upgrade increases its generation.
-fn alive(number: u16, version: ClusterVersion) -> (String, HeardNode) {
+fn alive(number: u16, version: ClusterVersion) -> (String, GossipedNode) {
     let member = ListedMember {
         name: format!("n{number}"),
         address: address(number),
@@ -16,27 +16,27 @@ fn alive(number: u16, version: ClusterVersion) -> (String, HeardNode) {
         generation: Generation(version.0.into()),
         stopped_at_ms: None,
     };
-    let node = HeardNode {
+    let node = GossipedNode {
         member,
         is_alive: true,
     };
     (format!("id{number}"), node)
 }
 
-fn dead(number: u16, version: ClusterVersion) -> (String, HeardNode) {
+fn dead(number: u16, version: ClusterVersion) -> (String, GossipedNode) {
     let (id, mut node) = alive(number, version);
     node.is_alive = false;
     (id, node)
 }
 
-fn stopping(number: u16, version: ClusterVersion, now_ms: u64) -> (String, HeardNode) {
+fn stopping(number: u16, version: ClusterVersion, now_ms: u64) -> (String, GossipedNode) {
     let (id, mut node) = alive(number, version);
     node.member.stopped_at_ms = Some(now_ms);
     (id, node)
 }
 
 /// What the upgraded node `n1` observes.
-fn seen(peers: impl IntoIterator<Item = (String, HeardNode)>) -> Observation {
+fn seen(peers: impl IntoIterator<Item = (String, GossipedNode)>) -> Observation {
     Observation {
         nodes: peers.into_iter().chain([alive(1, NEW)]).collect(),
         machines: None,

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use peer_requests::Error;
 use protocol::alert::{AlertFormat, AlertTarget};
 use tokio::time::{Instant, sleep};
 
 use crate::entry::Entry;
 use crate::message::{Message, Origin};
 use crate::notification::Notification;
-use crate::peers::Query;
 use crate::replica::Replica;
+use crate::requests::RelayAlert;
 use crate::targets::decrypt_url;
 use crate::tracker::Rejections;
 use crate::{Args, Body, SendError};
@@ -205,7 +206,7 @@ impl Dispatcher {
             result => return result,
         };
         let version = target.version.clone();
-        let relay = Query::Relay {
+        let relay = RelayAlert {
             version,
             body,
             query,
@@ -216,10 +217,12 @@ impl Dispatcher {
         let first = (failures * RELAYS_MAX) % peers.len().max(1);
         peers.rotate_left(first);
         for peer in peers.iter().take(RELAYS_MAX) {
-            match relay.ask(&*self.args.peers, peer).await {
-                Some(Err(SendError::NotSent(_))) => {}
-                Some(result) => return result,
-                None => break,
+            match self.args.peers.ask(peer, &relay).await {
+                Ok(Err(SendError::NotSent(_)))
+                | Err(Error::Down { .. } | Error::Rejected { .. }) => {}
+                Ok(result) => return result,
+                // The peer may have sent it.
+                Err(Error::Unheard(_)) => break,
             }
         }
         Err(own_error)

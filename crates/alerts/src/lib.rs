@@ -20,8 +20,8 @@ mod entry;
 mod error;
 mod message;
 mod notification;
-mod peers;
 mod replica;
+pub mod requests;
 mod service;
 mod silences;
 mod targets;
@@ -29,7 +29,6 @@ mod tracker;
 mod transport;
 
 pub use error::Error;
-pub use peers::{Peer, Peers};
 pub use service::{Alerts, Args, Checks};
 pub use transport::{Body, HttpTransport, SendError, Transport};
 

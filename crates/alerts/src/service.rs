@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use peer_requests::{Handlers, Peers};
 use protocol::alert::{AlertFormat, AlertTarget, AlertTargetStatus, NewAlertTarget};
 use protocol::api::{Finding, Findings, Severity};
 use protocol::silence::{AddedSilence, NewSilence, Silence};
@@ -20,8 +21,8 @@ use vault::Vault;
 
 use crate::dispatcher::Dispatcher;
 use crate::election::{Election, Role};
-use crate::peers::{Peer, Peers, Query, SyncResponse, encode};
 use crate::replica::Replica;
+use crate::requests::{RelayAlert, SyncAlerts, SyncResponse};
 use crate::silences::{self, KnownNames, SilenceStore};
 use crate::targets::TargetStore;
 use crate::tracker::{Observation, id_of};
@@ -57,7 +58,7 @@ pub struct Args {
     pub is_drill: bool,
     pub store: Arc<dyn Store>,
     pub vault: Vault,
-    pub peers: Arc<dyn Peers>,
+    pub peers: Peers,
     pub transport: Arc<dyn Transport>,
     /// Returns the cluster time in milliseconds since 1970.
     pub clock: fn() -> u64,
@@ -231,30 +232,33 @@ impl Alerts {
         report.findings.sort();
     }
 
-    /// Responds to a peer's query. Returns `None` if the query is not about alerts.
-    pub async fn answer(&self, query: &[u8]) -> Option<Bytes> {
-        match serde_json::from_slice(query).ok()? {
-            Query::Sync(other) => {
-                self.replica.update(|tracker| tracker.merge(other));
-                let role = self.election.lock().role();
-                let tracker = self.replica.tracker();
-                Some(encode(&SyncResponse {
+    /// Lets the service respond to peers.
+    pub fn add_handlers(self: &Arc<Self>, handlers: &Handlers) {
+        handlers
+            .of(self)
+            .on(|this, SyncAlerts(other)| async move {
+                this.replica.update(|tracker| tracker.merge(other));
+                let role = this.election.lock().role();
+                SyncResponse {
                     role,
-                    is_starting: self.is_starting(),
-                    tracker,
-                }))
-            }
-            Query::Relay {
-                version,
-                body,
-                query,
-            } => {
-                let targets = self.replica.targets();
-                let target = targets.iter().find(|target| target.version == version)?;
-                let result = self.dispatcher.send_directly(target, body, &query).await;
-                Some(encode(&result))
-            }
-        }
+                    is_starting: this.is_starting(),
+                    tracker: this.replica.tracker(),
+                }
+            })
+            .try_on(
+                |this,
+                 RelayAlert {
+                     version,
+                     body,
+                     query,
+                 }| async move {
+                    let targets = this.replica.targets();
+                    let target = targets.iter().find(|target| target.version == version);
+                    let target =
+                        target.ok_or_else(|| "it does not know the target yet".to_owned())?;
+                    Ok(this.dispatcher.send_directly(target, body, &query).await)
+                },
+            );
     }
 
     /// Sends alerts and heartbeats until the future is dropped. In a drill, it returns at once.
@@ -299,7 +303,7 @@ impl Alerts {
     async fn elect(&self) -> Option<BTreeSet<String>> {
         let sender = self.election.lock().sender().cloned();
         let mut peers = self.args.peers.live();
-        peers.retain(|peer| Some(&peer.id) == sender.as_ref());
+        peers.retain(|peer| Some(peer) == sender.as_ref());
         let responses = self.sync(peers).await;
         if responses
             .iter()
@@ -311,31 +315,43 @@ impl Alerts {
         let responses = self.sync(self.args.peers.live()).await;
         let roles = responses
             .iter()
-            .map(|(peer, response)| (&peer.id, response.role));
+            .map(|(peer, response)| (peer, response.role));
         let mut election = self.election.lock();
         election.decide(&self.args.node_id, roles);
         let starting = responses
             .into_iter()
             .filter(|(_, response)| response.is_starting);
         let own = self.is_starting().then(|| self.args.node_name.clone());
-        let starting = starting.map(|(peer, _)| peer.name).chain(own);
+        let starting = starting
+            .map(|(peer, _)| self.args.peers.name_of(&peer))
+            .chain(own);
         (election.role() == Role::Sender).then(|| starting.collect())
     }
 
-    /// Exchanges trackers with these peers, and returns those that responded.
-    async fn sync(&self, peers: Vec<Peer>) -> Vec<(Peer, SyncResponse)> {
-        let query = &Query::Sync(self.replica.tracker());
-        let exchanges = peers.into_iter().map(|peer| async move {
-            let mut response: SyncResponse = query.ask(&*self.args.peers, &peer).await?;
-            self.replica
-                .update(|tracker| tracker.merge(std::mem::take(&mut response.tracker)));
-            Some((peer, response))
-        });
-        join_all(exchanges).await.into_iter().flatten().collect()
+    /// Exchanges trackers with these peers, and returns those that responded. An unheard peer may be a second sender,
+    /// because a repeated alert is better than none.
+    async fn sync(&self, peers: Vec<NodeId>) -> Vec<(NodeId, SyncResponse)> {
+        let request = SyncAlerts(self.replica.tracker());
+        let mut exchanges = self.args.peers.ask_each(peers, &request);
+        let mut responses = Vec::new();
+        while let Some((peer, response)) = exchanges.next().await {
+            if let Ok(mut response) = response {
+                let other = std::mem::take(&mut response.tracker);
+                self.replica.update(|tracker| tracker.merge(other));
+                responses.push((peer, response));
+            }
+        }
+        responses.sort_by(|(left, _), (right, _)| left.cmp(right));
+        responses
     }
 
     async fn evaluate(&self, checks: &dyn Checks, starting: BTreeSet<String>) -> Observation {
-        let dead = self.args.peers.dead_names(&self.args.node_name);
+        let mut dead = BTreeSet::new();
+        for node in self.args.peers.nodes() {
+            if !node.is_alive && node.name != self.args.node_name {
+                dead.insert(node.name);
+            }
+        }
         let (report, probe) = tokio::join!(
             timeout(CHECKS_TIMEOUT, checks.run()),
             timeout(
@@ -388,7 +404,7 @@ impl Alerts {
             .read(|tracker| tracker.alert_ids().cloned().collect());
         alerts.extend(findings.clone().map(id_of));
         let mut nodes = BTreeSet::from([self.args.node_name.clone()]);
-        nodes.extend(self.args.peers.list().into_iter().map(|peer| peer.name));
+        nodes.extend(self.args.peers.nodes().into_iter().map(|peer| peer.name));
         // Gossip forgets a dead node, but its findings remain.
         nodes.extend(
             findings

@@ -45,7 +45,7 @@ type Groups = BTreeMap<String, BTreeSet<Finding>>;
 /// The state of all alerts. Copies on different nodes can be merged in any order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Tracker {
+pub struct Tracker {
     /// The time of the last round, in milliseconds. It follows the cluster time, but never goes back.
     clock: u64,
     alerts: BTreeMap<String, Alert>,

@@ -23,6 +23,7 @@ const RESPONSE_BYTES_MAX: usize = 8 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time limit of a whole request.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+const _: () = assert!(SEND_TIMEOUT.as_secs() < peer_requests::Kind::RelayAlert.timeout().as_secs());
 
 /// The body of a `POST` request.
 #[derive(Debug, Clone, PartialEq, Eq)]

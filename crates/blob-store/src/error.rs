@@ -54,6 +54,12 @@ impl Error {
     }
 }
 
+impl From<peer_requests::Error> for Error {
+    fn from(error: peer_requests::Error) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
 impl From<&Error> for Failure {
     fn from(error: &Error) -> Self {
         Self::new(

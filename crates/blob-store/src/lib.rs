@@ -16,6 +16,7 @@ mod directory;
 mod error;
 mod record;
 mod remote;
+pub mod requests;
 mod runtimes;
 mod store;
 #[cfg(feature = "test-util")]
@@ -25,7 +26,7 @@ mod unused;
 pub use archive::CheckedArchive;
 pub use error::Error;
 pub use record::{ArchiveRecord, archives_of};
-pub use remote::{ImageRuntime, ImageUse, ObjectStore, Peers};
+pub use remote::{ImageRuntime, ImageUse, ObjectStore};
 pub use runtimes::{base_image, base_images};
 pub use store::{
     Args, Code, Compiler, FoundImage, Packages, Tree, UnpackedPackage, digests_of, stream_file,

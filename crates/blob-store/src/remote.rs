@@ -1,30 +1,16 @@
-//! Interfaces to other sources of code: peers, S3 and the container runtime.
+//! Interfaces to other sources of code: S3 and the container runtime.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::time::Duration;
 
 use boxed_async::boxed_async;
 use bytes::Bytes;
+use protocol::Space;
 use protocol::image::StoredImage;
 use protocol::package::Digest;
-use protocol::{NodeId, Space};
 
 use crate::Error;
-
-/// The other nodes of the cluster.
-#[boxed_async]
-pub trait Peers: Debug + Send + Sync {
-    /// Returns the live peers.
-    fn live(&self) -> Vec<NodeId>;
-
-    /// Sends a query to a peer's [`crate::Packages::answer`].
-    ///
-    /// # Errors
-    /// Fails if the peer does not respond in time.
-    async fn ask(&self, peer: &NodeId, query: Bytes, timeout: Duration) -> Result<Bytes, Error>;
-}
 
 /// An S3 service. Each call has a time limit.
 #[boxed_async]

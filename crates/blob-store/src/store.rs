@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use config::settings::PackagesSettings;
 use parking_lot::Mutex;
+use peer_requests::Peers;
 use protocol::package::{Archive, Digest};
 use protocol::{Record, Space};
 use store::Store;
@@ -17,7 +18,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::directory::{Directory, entry_name};
 use crate::record::decode;
-use crate::{ArchiveRecord, Error, ImageRuntime, ObjectStore, Peers};
+use crate::{ArchiveRecord, Error, ImageRuntime, ObjectStore};
 
 mod blobs;
 mod bytecode;
@@ -66,7 +67,7 @@ pub struct Args {
     /// The config store.
     pub store: Arc<dyn Store>,
     /// The other nodes.
-    pub peers: Arc<dyn Peers>,
+    pub peers: Peers,
     /// The S3 service.
     pub objects: Arc<dyn ObjectStore>,
     /// Tracks background tasks.

@@ -252,7 +252,7 @@ impl Startup<'_> {
             self.settings,
             (self.identity.node_id(), self.is_drill),
             (&self.store, &vault),
-            (&control.queries, membership.members()),
+            control,
         );
         let monitor = self.start_monitor(control, &membership, &events);
         let doctor = self.start_doctor(

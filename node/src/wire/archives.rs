@@ -1,16 +1,8 @@
 //! Connects the store of zip archives to the peers and to S3.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use blob_store::{Error, Packages, Peers};
-use boxed_async::boxed_async;
-use bytes::Bytes;
-use cluster::PeerClient;
-use cluster::membership::Members;
-use protocol::{Deadline, NodeId};
-use tokio::sync::watch;
-use tokio::time::Instant;
+use blob_store::Packages;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -42,10 +34,7 @@ impl Backends<'_> {
             dir: dir.join(PACKAGES_DIR),
             cluster: self.settings.cluster.id.clone(),
             store: Arc::clone(&self.store),
-            peers: Arc::new(ClusterPeers {
-                members: self.membership.members(),
-                client: Arc::clone(&self.client),
-            }),
+            peers: cluster::peers(self.membership.members(), Arc::clone(&self.client)),
             objects: super::aws::object_store(&self.aws),
             tasks: tracker.clone(),
             stop: stop.clone(),
@@ -55,31 +44,5 @@ impl Backends<'_> {
                 .run_until_cancelled_owned(packages.clone().run_maintenance()),
         );
         Ok(packages)
-    }
-}
-
-#[derive(Debug)]
-struct ClusterPeers {
-    members: watch::Receiver<Arc<Members>>,
-    client: Arc<dyn PeerClient>,
-}
-
-#[boxed_async]
-impl Peers for ClusterPeers {
-    fn live(&self) -> Vec<NodeId> {
-        let members = self.members.borrow();
-        members
-            .values()
-            .filter(|member| member.is_alive)
-            .map(|member| member.id.clone())
-            .collect()
-    }
-
-    async fn ask(&self, peer: &NodeId, query: Bytes, timeout: Duration) -> Result<Bytes, Error> {
-        let member = self.members.borrow().get(peer).cloned();
-        let member = member.ok_or_else(|| Error::Unavailable(format!("peer {peer} has left")))?;
-        let deadline = Deadline::at((Instant::now() + timeout).into_std());
-        let answer = self.client.query(&member.peer, query, deadline).await;
-        answer.map_err(|error| Error::Unavailable(error.to_string()))
     }
 }

@@ -4,7 +4,9 @@ use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use config::Keyring;
+use peer_requests::Node;
 use protocol::alert::AlertFilter;
 use serde_json::Value;
 use store::FaultyStore;
@@ -64,11 +66,11 @@ impl std::fmt::Debug for Link {
 }
 
 #[boxed_async]
-impl Peers for Link {
-    fn list(&self) -> Vec<Peer> {
+impl peer_requests::Transport for Link {
+    fn nodes(&self) -> Vec<Node> {
         let world = self.world.lock();
         let others = world.nodes.keys().filter(|name| **name != self.name);
-        let peers = others.map(|&name| Peer {
+        let peers = others.map(|&name| Node {
             id: name.parse().unwrap(),
             name: name.to_owned(),
             is_alive: ![Some(name), Some(self.name)].contains(&world.partitioned),
@@ -76,10 +78,21 @@ impl Peers for Link {
         peers.collect()
     }
 
-    async fn ask(&self, peer: &NodeId, query: Bytes, _: Duration) -> Option<Bytes> {
+    async fn send(
+        &self,
+        peer: &NodeId,
+        message: Bytes,
+        _: Duration,
+    ) -> Result<Bytes, peer_requests::Error> {
         sleep(Duration::from_millis(5)).await;
-        let peer = Arc::clone(self.world.lock().nodes.get(peer.as_str())?);
-        peer.answer(&query).await
+        let node = peer.to_string();
+        let Some(alerts) = self.world.lock().nodes.get(peer.as_str()).cloned() else {
+            return Err(peer_requests::Error::Down { node });
+        };
+        let handlers = Handlers::default();
+        alerts.add_handlers(&handlers);
+        let response = handlers.dispatch(message).await;
+        response.map_err(|rejection| peer_requests::Error::Rejected { node, rejection })
     }
 }
 
@@ -246,7 +259,7 @@ impl Cluster {
             is_drill: self.is_drill,
             store,
             vault: vault.clone(),
-            peers: Arc::new(link.clone()),
+            peers: Peers::new(Arc::new(link.clone())),
             transport: Arc::new(link.clone()),
             clock: paused_clock_ms,
         }));

@@ -252,27 +252,17 @@ impl Packages {
         if let Some(file) = self.open_file(&lease, blob.sha256).await? {
             return Ok(stream_file(file));
         }
-        let holder = self.find_holder(space, blob).await;
+        let mut holders = self.probe_peers(Item::Blob(space, blob));
+        let holder = holders.next().await;
         let reader = PeerReader {
             packages: self.clone(),
-            peer: holder.ok_or_else(|| unavailable(blob, "no live peer has it"))?,
+            peer: holder.ok_or_else(|| unavailable(blob, &holders.why_missing))?,
             space: space.cloned(),
             blob,
             offset: 0,
             hasher: Sha256::new(),
         };
         Ok(stream::try_unfold(reader, PeerReader::next_piece).boxed())
-    }
-
-    /// Returns the first live peer to confirm that it stores the blob.
-    async fn find_holder(&self, space: Option<&Space>, blob: Blob) -> Option<NodeId> {
-        let mut probes = self.probe_peers(Item::Blob(space, blob));
-        while let Some(probed) = probes.next().await {
-            if let Ok(peer) = probed {
-                return Some(peer);
-            }
-        }
-        None
     }
 
     /// Fetches a missing blob from a peer. The timeout applies per chunk and the fetch survives cancellation, so large
@@ -298,16 +288,15 @@ impl Packages {
             return self.write_blob(space, io::empty()).await.map(drop);
         }
         let _permit = self.0.blob_fetches.acquire().await;
-        let mut probes = self.probe_peers(Item::Blob(space, blob));
-        let mut why = "no live peer has it".to_owned();
-        while let Some(probed) = probes.next().await {
-            let Ok(peer) = probed else { continue };
+        let mut holders = self.probe_peers(Item::Blob(space, blob));
+        let mut why = None;
+        while let Some(peer) = holders.next().await {
             match self.download_blob(&peer, space, blob).await {
                 Ok(()) => return Ok(()),
-                Err(error) => why = error.to_string(),
+                Err(error) => why = Some(error.to_string()),
             }
         }
-        Err(unavailable(blob, &why))
+        Err(unavailable(blob, &why.unwrap_or(holders.why_missing)))
     }
 
     async fn download_blob(

@@ -5,14 +5,16 @@ use std::path::PathBuf;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use peer_requests::{PeerRequest, Problem};
 use protocol::image::{StoredImage, format_digest};
 use protocol::package::{Archive, Digest, LayerVersion};
 use protocol::{Function, NodeId, PublishedVersion, Record, Space};
 
 use super::blobs::blob_name;
-use super::peers::{Item, Query};
+use super::peers::Item;
 use super::{Packages, digests_of, file_name};
 use crate::directory::entry_name;
+use crate::requests::{CopyArchive, CopyImage};
 use crate::{ArchiveRecord, Error, ImageUse};
 
 /// The code of one function, version or layer.
@@ -60,16 +62,16 @@ impl Packages {
             let archive = record.archive;
             if !record.in_bucket && present.contains(&file_name(&space, &archive)) {
                 let what = format!("archive {} of space {space}", archive.sha256);
-                let query = Query::CopyArchive { space, archive };
-                self.copy_to(peers, &what, archive.sha256, &query).await?;
+                let request = CopyArchive { space, archive };
+                self.copy_to(peers, &what, archive.sha256, &request).await?;
             }
         }
         for (image, _) in self.read_all::<StoredImage>(StoredImage::PREFIX).await? {
             if self.has_blob(image.space.as_ref(), image.config).await {
                 let sha256 = image.sha256;
                 let what = format!("image {}", format_digest(sha256));
-                let query = Query::CopyImage { image };
-                self.copy_to(peers, &what, sha256, &query).await?;
+                let request = CopyImage { image };
+                self.copy_to(peers, &what, sha256, &request).await?;
             }
         }
         Ok(())
@@ -162,7 +164,7 @@ impl Packages {
         peers: &[NodeId],
         what: &str,
         sha256: Digest,
-        query: &Query,
+        request: &(impl PeerRequest<Response = Problem> + Sync),
     ) -> Result<(), Error> {
         if peers.is_empty() {
             let why = format!("no other node can take {what}");
@@ -174,13 +176,9 @@ impl Packages {
         let mut copies = 0;
         let mut errors = Vec::new();
         for peer in &peers {
-            match self
-                .ask(peer, query, self.settings().transfer_timeout)
-                .await
-            {
-                Ok(answer) if answer.is_empty() => copies += 1,
-                Ok(answer) => errors.push(String::from_utf8_lossy(&answer).into_owned()),
-                Err(error) => errors.push(error.to_string()),
+            match self.request_copy(peer, request).await {
+                Ok(()) => copies += 1,
+                Err(why) => errors.push(why),
             }
             if copies == needed {
                 return Ok(());

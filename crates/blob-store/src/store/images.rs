@@ -22,9 +22,9 @@ use support::clock::now_ms;
 pub(super) use self::sweep::ImageSweep;
 use super::Packages;
 use super::blobs::blob_name;
-use super::peers::Query;
 use crate::directory::entry_name;
 use crate::record::decode;
+use crate::requests::CopyImage;
 use crate::{Error, ImageRuntime};
 
 /// The stored image that a reference selects.
@@ -178,11 +178,12 @@ impl Packages {
         let mut peers = self.0.args.peers.live();
         peers.sort_by_cached_key(|peer| entry_name(peer.as_str(), [image.sha256]));
         let what = format!("image {}", format_digest(image.sha256));
-        let query = Query::CopyImage {
+        let request = CopyImage {
             image: image.clone(),
         };
         let copies_max = self.settings().copies_min.saturating_sub(1);
-        self.request_copies(&what, &query, peers, copies_max).await
+        self.request_copies(&what, &request, peers, copies_max)
+            .await
     }
 
     /// Writes a name together with its image's record. The new revision makes a concurrent conditional delete of the

@@ -4,59 +4,25 @@ use std::env::consts::ARCH;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use peer_requests::{Handlers, PeerRequest, Problem, Raw};
 use protocol::image::{Blob, StoredImage};
 use protocol::package::{Archive, Digest};
 use protocol::{NodeId, Space};
-use serde::{Deserialize, Serialize};
 
 use super::blobs::blob_name;
-use super::images::encode;
 use super::{Packages, file_name};
 use crate::Error;
+use crate::requests::{
+    CanExportImage, CopyArchive, CopyImage, Export, ExportCachedImage, ExportImage, ImageRecord,
+    ReadArchive, ReadBlob, ReadManifest,
+};
 
 pub(super) const PIECE_BYTES_MAX: u64 = 2 << 20;
-const PIECE_TIMEOUT: Duration = Duration::from_secs(15);
-/// See [`Query::CanExportImage`].
-pub(super) const CACHED: &str = "cached";
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Query {
-    /// Responds with a chunk of the archive, or an empty body if the peer has no copy.
-    ReadArchive {
-        space: Space,
-        archive: Archive,
-        offset: u64,
-        len: u64,
-    },
-    /// Responds with an empty body once the copy is on disk, or with an error message.
-    CopyArchive { space: Space, archive: Archive },
-    /// Like `ReadArchive`.
-    ReadBlob {
-        space: Option<Space>,
-        blob: Blob,
-        offset: u64,
-        len: u64,
-    },
-    /// Like `CopyArchive`, for all blobs of an image.
-    CopyImage { image: StoredImage },
-    /// Responds with the image's record, or an empty body if the peer has none for this space.
-    ReadManifest { space: Space, sha256: Digest },
-    /// Responds with `true` if the image exists only in runtimes and the peer can export it, with [`CACHED`] if the
-    /// peer's runtime has it for this architecture, and otherwise with an empty body.
-    CanExportImage {
-        sha256: Digest,
-        architecture: String,
-    },
-    /// Responds with the exported image's record, or with an error message.
-    ExportImage { sha256: Digest },
-    /// Like `ExportImage`, but the cluster does not store the image. Only for a peer that answered [`CACHED`].
-    ExportCachedImage { sha256: Digest },
-}
 
 /// A file that peers may have.
 #[derive(Debug, Clone, Copy)]
@@ -65,75 +31,98 @@ pub(super) enum Item<'a> {
     Blob(Option<&'a Space>, Blob),
 }
 
-impl Packages {
-    /// Handles a peer's query. Returns `None` if it is not about archives or images.
-    pub async fn answer(&self, query: &[u8]) -> Option<Bytes> {
-        let query: Query = serde_json::from_slice(query).ok()?;
-        let packages = self.clone();
-        Some(match query {
-            Query::ReadArchive {
-                space,
-                archive,
-                offset,
-                len,
-            } => {
-                let path = self.0.archives.path().join(file_name(&space, &archive));
-                self.read_own_piece(path, offset, len).await
-            }
-            Query::CopyArchive { space, archive } => {
-                let copied = self.detached(async move { packages.open(&space, archive).await });
-                copied
-                    .await
-                    .map_or_else(|error| error.to_string().into(), |_| Bytes::new())
-            }
-            Query::ReadBlob {
-                space,
-                blob,
-                offset,
-                len,
-            } => {
-                let name = blob_name(space.as_ref(), blob.sha256);
-                self.read_own_piece(self.0.blobs.path().join(name), offset, len)
-                    .await
-            }
-            Query::CopyImage { image } => {
-                let copy = Box::pin(async move { packages.copy_image(&image).await });
-                self.detached(copy)
-                    .await
-                    .map_or_else(|error| error.to_string().into(), |()| Bytes::new())
-            }
-            Query::ReadManifest { space, sha256 } => {
-                let image = self.find_manifest(&space, sha256).await;
-                image.map(|image| encode(&image)).unwrap_or_default()
-            }
-            Query::CanExportImage {
-                sha256,
-                architecture,
-            } => {
-                if self.can_export(sha256).await {
-                    Bytes::from_static(b"true")
-                } else if architecture == ARCH && self.is_cached(sha256) {
-                    Bytes::from_static(CACHED.as_bytes())
-                } else {
-                    Bytes::new()
+/// The peers that have a file, fastest responder first.
+pub(super) struct Holders {
+    probes: FuturesUnordered<Probe>,
+    /// Explains that there is no holder, or that a peer which did not respond may be one.
+    pub(super) why_missing: String,
+}
+
+type Probe = BoxFuture<'static, Result<Option<NodeId>, peer_requests::Error>>;
+
+impl Holders {
+    pub(super) async fn next(&mut self) -> Option<NodeId> {
+        loop {
+            match self.probes.next().await? {
+                Ok(Some(peer)) => return Some(peer),
+                Ok(None) => {}
+                Err(error) => {
+                    self.why_missing = format!("no peer that responded has it, and {error}")
                 }
             }
-            Query::ExportImage { sha256 } => {
-                let export = Box::pin(async move { packages.adopt_image(sha256).await });
-                self.detached(export)
+        }
+    }
+}
+
+impl Packages {
+    /// Lets the blob store respond to peers. Copies and exports continue if the peer stops waiting.
+    pub fn add_handlers(&self, handlers: &Handlers) {
+        handlers
+            .of(&self.0)
+            .on(|shared, request: ReadArchive| async move {
+                let path = shared
+                    .archives
+                    .path()
+                    .join(file_name(&request.space, &request.archive));
+                Self(shared)
+                    .read_own_piece(path, request.offset, request.len)
                     .await
-                    .map_or_else(|error| error.to_string().into(), |image| encode(&image))
-            }
-            Query::ExportCachedImage { sha256 } => {
-                let export = Box::pin(async move { packages.export_cached(sha256).await });
-                self.detached(export)
+            })
+            .on(|shared, request: ReadBlob| async move {
+                let path = shared
+                    .blobs
+                    .path()
+                    .join(blob_name(request.space.as_ref(), request.blob.sha256));
+                Self(shared)
+                    .read_own_piece(path, request.offset, request.len)
                     .await
-                    .map_or_else(|error| error.to_string().into(), |image| encode(&image))
-            }
-        })
+            })
+            .on(|shared, CopyArchive { space, archive }| async move {
+                let this = Self(Arc::clone(&shared));
+                let copy = Box::pin(async move { this.open(&space, archive).await });
+                problem(Self(shared).detached(copy).await)
+            })
+            .on(|shared, CopyImage { image }| async move {
+                let this = Self(Arc::clone(&shared));
+                let copy = Box::pin(async move { this.copy_image(&image).await });
+                problem(Self(shared).detached(copy).await)
+            })
+            .on(|shared, ReadManifest { space, sha256 }| async move {
+                let image = Self(shared).find_manifest(&space, sha256).await;
+                ImageRecord(image.ok_or_else(String::new))
+            })
+            .on(
+                |shared,
+                 CanExportImage {
+                     sha256,
+                     architecture,
+                 }| async move {
+                    Self(shared).possible_export(sha256, &architecture).await
+                },
+            )
+            .on(|shared, ExportImage { sha256 }| async move {
+                let this = Self(Arc::clone(&shared));
+                let export = Box::pin(async move { this.adopt_image(sha256).await });
+                record(Self(shared).detached(export).await)
+            })
+            .on(|shared, ExportCachedImage { sha256 }| async move {
+                let this = Self(Arc::clone(&shared));
+                let export = Box::pin(async move { this.export_cached(sha256).await });
+                record(Self(shared).detached(export).await)
+            });
     }
 
-    async fn read_own_piece(&self, path: PathBuf, offset: u64, len: u64) -> Bytes {
+    async fn possible_export(&self, sha256: Digest, architecture: &str) -> Export {
+        if self.can_export(sha256).await {
+            Export::Stored
+        } else if architecture == ARCH && self.is_cached(sha256) {
+            Export::Cached
+        } else {
+            Export::Impossible
+        }
+    }
+
+    async fn read_own_piece(&self, path: PathBuf, offset: u64, len: u64) -> Raw {
         let piece = self.blocking(move |_| {
             let mut file = File::open(path)?;
             file.seek(SeekFrom::Start(offset))?;
@@ -142,17 +131,17 @@ impl Packages {
                 .read_to_end(&mut piece)?;
             Ok(piece)
         });
-        piece.await.unwrap_or_default().into()
+        Raw(piece.await.unwrap_or_default().into())
     }
 
     /// Asks all live peers to copy an archive from this node, and waits until enough of them have.
     pub(super) async fn replicate(&self, space: &Space, archive: Archive) -> Result<(), Error> {
-        let query = Query::CopyArchive {
+        let request = CopyArchive {
             space: space.clone(),
             archive,
         };
         let peers = self.0.args.peers.live();
-        let copies = self.request_copies("the archive", &query, peers, usize::MAX);
+        let copies = self.request_copies("the archive", &request, peers, usize::MAX);
         copies.await.map(drop)
     }
 
@@ -161,28 +150,24 @@ impl Packages {
     pub(super) async fn request_copies(
         &self,
         what: &str,
-        query: &Query,
+        request: &(impl PeerRequest<Response = Problem> + Sync),
         peers: Vec<NodeId>,
         copies_max: usize,
     ) -> Result<Vec<NodeId>, Error> {
         let needed = self.settings().copies_min.min(peers.len() + 1);
-        let timeout = self.settings().transfer_timeout;
         let mut waiting = peers.into_iter();
-        let mut answers = FuturesUnordered::<BoxFuture<'_, (Result<Bytes, Error>, NodeId)>>::new();
+        let mut answers = FuturesUnordered::<BoxFuture<'_, (Result<(), String>, NodeId)>>::new();
         let mut holders = Vec::new();
         let mut errors = Vec::new();
         while holders.len() + 1 < needed {
             while holders.len() + answers.len() < copies_max {
                 let Some(peer) = waiting.next() else { break };
-                answers.push(Box::pin(async move {
-                    let answer = self.ask(&peer, query, timeout).await;
-                    (answer, peer)
-                }));
+                let copy = self.request_copy(&peer, request);
+                answers.push(Box::pin(async move { (copy.await, peer) }));
             }
             match answers.next().await {
-                Some((Ok(answer), peer)) if answer.is_empty() => holders.push(peer),
-                Some((Ok(answer), _)) => errors.push(String::from_utf8_lossy(&answer).into_owned()),
-                Some((Err(error), _)) => errors.push(error.to_string()),
+                Some((Ok(()), peer)) => holders.push(peer),
+                Some((Err(why), _)) => errors.push(why),
                 None => {
                     return Err(Error::Unavailable(format!(
                         "{what} reached {} of {needed} nodes (packages.copies_min): {}",
@@ -195,19 +180,34 @@ impl Packages {
         Ok(holders)
     }
 
-    /// Asks all live peers for the first byte of a file. Each result is a peer that has it, or an error.
-    pub(super) fn probe_peers<'a>(
-        &'a self,
-        item: Item<'a>,
-    ) -> FuturesUnordered<BoxFuture<'a, Result<NodeId, Error>>> {
-        let probes = FuturesUnordered::<BoxFuture<'a, Result<NodeId, Error>>>::new();
+    /// Asks a peer to make a copy, and returns why it has not.
+    pub(super) fn request_copy(
+        &self,
+        peer: &NodeId,
+        request: &impl PeerRequest<Response = Problem>,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        let peers = self.0.args.peers.within(self.settings().transfer_timeout);
+        let response = peers.ask(peer, request);
+        Box::pin(async move {
+            let Problem(problem) = response.await.map_err(|error| error.to_string())?;
+            problem.map_or(Ok(()), Err)
+        })
+    }
+
+    /// Asks all live peers whether they have a file.
+    pub(super) fn probe_peers(&self, item: Item<'_>) -> Holders {
+        let probes = FuturesUnordered::<Probe>::new();
         for peer in self.0.args.peers.live() {
+            let first_byte = self.request_piece(&peer, item, 0, 1);
             probes.push(Box::pin(async move {
-                let first_byte = self.read_piece(&peer, item, 0, 1).await;
-                first_byte.map(|_| peer)
+                let Raw(first_byte) = first_byte.await?;
+                Ok((!first_byte.is_empty()).then_some(peer))
             }));
         }
-        probes
+        Holders {
+            probes,
+            why_missing: "no live peer has it".to_owned(),
+        }
     }
 
     /// Tries the peers that have a copy, fastest responder first.
@@ -216,16 +216,15 @@ impl Packages {
         space: &Space,
         archive: Archive,
     ) -> Result<Bytes, Error> {
-        let mut probes = self.probe_peers(Item::Archive(space, archive));
-        let mut last_error = Error::Unavailable("no live peer has it".to_owned());
-        while let Some(probed) = probes.next().await {
-            let Ok(peer) = probed else { continue };
+        let mut holders = self.probe_peers(Item::Archive(space, archive));
+        let mut last_error = None;
+        while let Some(peer) = holders.next().await {
             match self.fetch_from(&peer, space, archive).await {
                 Ok(bytes) => return Ok(bytes),
-                Err(error) => last_error = error,
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(last_error)
+        Err(last_error.unwrap_or(Error::Unavailable(holders.why_missing)))
     }
 
     async fn fetch_from(
@@ -250,35 +249,56 @@ impl Packages {
         offset: u64,
         len: u64,
     ) -> Result<Bytes, Error> {
-        let query = match item {
-            Item::Archive(space, archive) => Query::ReadArchive {
-                space: space.clone(),
-                archive,
-                offset,
-                len,
-            },
-            Item::Blob(space, blob) => Query::ReadBlob {
-                space: space.cloned(),
-                blob,
-                offset,
-                len,
-            },
-        };
-        match self.ask(peer, &query, PIECE_TIMEOUT).await? {
-            piece if piece.is_empty() => Err(Error::Unavailable(format!(
+        let Raw(piece) = self.request_piece(peer, item, offset, len).await?;
+        if piece.is_empty() {
+            return Err(Error::Unavailable(format!(
                 "peer {peer} has no complete copy"
-            ))),
-            piece => Ok(piece),
+            )));
         }
+        Ok(piece)
     }
 
-    pub(super) async fn ask(
+    fn request_piece(
         &self,
         peer: &NodeId,
-        query: &Query,
-        timeout: Duration,
-    ) -> Result<Bytes, Error> {
-        let query = serde_json::to_vec(query).expect("a query has string keys only");
-        self.0.args.peers.ask(peer, query.into(), timeout).await
+        item: Item<'_>,
+        offset: u64,
+        len: u64,
+    ) -> BoxFuture<'static, Result<Raw, peer_requests::Error>> {
+        let peers = &self.0.args.peers;
+        match item {
+            Item::Archive(space, archive) => {
+                let space = space.clone();
+                peers.ask(
+                    peer,
+                    &ReadArchive {
+                        space,
+                        archive,
+                        offset,
+                        len,
+                    },
+                )
+            }
+            Item::Blob(space, blob) => {
+                let space = space.cloned();
+                peers.ask(
+                    peer,
+                    &ReadBlob {
+                        space,
+                        blob,
+                        offset,
+                        len,
+                    },
+                )
+            }
+        }
     }
+}
+
+fn problem<T>(result: Result<T, Error>) -> Problem {
+    Problem(result.err().map(|error| error.to_string()))
+}
+
+fn record(result: Result<StoredImage, Error>) -> ImageRecord {
+    ImageRecord(result.map_err(|error| error.to_string()))
 }

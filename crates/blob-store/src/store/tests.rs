@@ -7,6 +7,7 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use bytesize::ByteSize;
 use parking_lot::Mutex;
+use peer_requests::{Handlers, Transport};
 use protocol::NodeId;
 use protocol::package::Package;
 use serde_json::json;
@@ -31,20 +32,37 @@ struct Network {
 }
 
 #[boxed_async]
-impl Peers for Network {
-    fn live(&self) -> Vec<NodeId> {
-        self.peers.lock().keys().cloned().collect()
+impl Transport for Network {
+    fn nodes(&self) -> Vec<peer_requests::Node> {
+        let peers = self.peers.lock();
+        let nodes = peers.keys().map(|id| peer_requests::Node {
+            id: id.clone(),
+            name: id.to_string(),
+            is_alive: true,
+        });
+        nodes.collect()
     }
 
-    async fn ask(&self, peer: &NodeId, query: Bytes, _: Duration) -> Result<Bytes, Error> {
+    async fn send(
+        &self,
+        peer: &NodeId,
+        message: Bytes,
+        _: Duration,
+    ) -> Result<Bytes, peer_requests::Error> {
         let delay = *self.delay.lock();
         if let Some(delay) = delay {
             tokio::time::sleep(delay).await;
         }
         let peer = self.peers.lock()[peer].clone();
-        let peer = peer.ok_or_else(|| Error::Unavailable("no answer".into()))?;
-        Ok(peer.answer(&query).await.unwrap())
+        let peer = peer.ok_or_else(|| peer_requests::Error::Unheard("no answer".into()))?;
+        Ok(answer(&peer, message).await)
     }
+}
+
+async fn answer(packages: &Packages, message: Bytes) -> Bytes {
+    let handlers = Handlers::default();
+    packages.add_handlers(&handlers);
+    handlers.dispatch(message).await.unwrap()
 }
 
 #[boxed_async]
@@ -94,7 +112,7 @@ fn nodes<const N: usize>(settings: &PackagesSettings) -> [Node; N] {
             dir: dir.path().to_owned(),
             cluster: "test".into(),
             store: store.clone(),
-            peers: network.clone(),
+            peers: Peers::new(network.clone()),
             objects: network.clone(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
@@ -365,4 +383,28 @@ async fn bytecode_is_compiled_once_for_an_archive_and_an_image() {
         let other = packages.with_bytecode(&on_image(&package, "sha256:2"), original.clone());
         assert_eq!(other.code(), original.code());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn archive_is_not_reported_as_lost_while_a_peer_does_not_respond() {
+    let [holder, empty, node] = nodes(&PackagesSettings::default());
+    let archive = holder.upload("app").await.unwrap().code;
+    let space = space();
+    node.connect(Some(&empty));
+    let error = node
+        .packages
+        .fetch_from_peers(&space, archive)
+        .await
+        .unwrap_err();
+    assert_eq!(error.to_string(), "no live peer has it");
+    node.connect(None);
+    let error = node
+        .packages
+        .fetch_from_peers(&space, archive)
+        .await
+        .unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "no peer that responded has it, and no answer"
+    );
 }

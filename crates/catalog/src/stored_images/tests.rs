@@ -1,12 +1,13 @@
 use std::sync::Arc;
 
 use accounts::Caller;
-use blob_store::{Args, ObjectStore, Peers};
+use blob_store::{Args, ObjectStore};
 use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::Settings;
 use config::settings::{AuthMode, PackagesSettings};
 use futures_util::stream::{self, StreamExt};
+use peer_requests::{Node, Peers, Transport};
 use protocol::{Function, NodeId};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -43,13 +44,19 @@ fn absent<T>() -> Result<T, blob_store::Error> {
 }
 
 #[boxed_async]
-impl Peers for Alone {
-    fn live(&self) -> Vec<NodeId> {
+impl Transport for Alone {
+    fn nodes(&self) -> Vec<Node> {
         Vec::new()
     }
 
-    async fn ask(&self, _: &NodeId, _: Bytes, _: Duration) -> Result<Bytes, blob_store::Error> {
-        absent()
+    async fn send(
+        &self,
+        node: &NodeId,
+        _: Bytes,
+        _: Duration,
+    ) -> Result<Bytes, peer_requests::Error> {
+        let node = node.to_string();
+        Err(peer_requests::Error::Down { node })
     }
 }
 
@@ -93,7 +100,7 @@ impl Scene {
             dir: node.dir.path().join("packages"),
             cluster: "test".into(),
             store,
-            peers: Arc::new(Alone),
+            peers: Peers::new(Arc::new(Alone)),
             objects: Arc::new(Alone),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),

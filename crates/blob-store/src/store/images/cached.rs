@@ -8,7 +8,7 @@ use protocol::image::{StoredImage, format_digest};
 use protocol::package::Digest;
 use tokio::time::{Instant, timeout_at};
 
-use crate::store::peers::Query;
+use crate::requests::ExportCachedImage;
 use crate::{Error, Packages};
 
 /// How many peers are tried before the registry.
@@ -92,8 +92,9 @@ impl Packages {
         sha256: Digest,
         limit: Duration,
     ) -> Result<StoredImage, Error> {
-        let query = Query::ExportCachedImage { sha256 };
-        let image = self.request_export(peer, &query, limit).await?;
+        let image = self
+            .request_export(peer, ExportCachedImage { sha256 }, limit)
+            .await?;
         if image.space.is_some() || image.sha256 != sha256 {
             let found = image.key();
             let expected = StoredImage::key_for(None, sha256);

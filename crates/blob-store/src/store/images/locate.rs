@@ -4,9 +4,8 @@ use std::env::consts::ARCH;
 use std::fs::File;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::StreamExt;
+use peer_requests::PeerRequest;
 use protocol::image::{StoredImage, owner};
 use protocol::package::Digest;
 use protocol::{NodeId, Space};
@@ -15,11 +14,8 @@ use store::{Error as StoreError, Precondition};
 
 use super::encode;
 use crate::record::decode;
-use crate::store::peers::{CACHED, Query};
+use crate::requests::{CanExportImage, Export, ExportImage, ImageRecord, ReadManifest};
 use crate::{Error, Packages};
-
-/// The longest that an unresponsive peer can delay a registry pull.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Packages {
     /// Finds an image by digest or alias: first in the space, then in the cluster, then among images that peers have
@@ -41,12 +37,7 @@ impl Packages {
         if let Some(image) = self.find_manifest(space, sha256).await {
             return Ok(Some(image));
         }
-        let query = Query::ReadManifest {
-            space: space.clone(),
-            sha256,
-        };
-        let answer = self.first_answer(&query).await;
-        let mut image = answer.and_then(|json| serde_json::from_slice::<StoredImage>(&json).ok());
+        let mut image = self.find_manifest_at_peers(space, sha256).await;
         if image.is_none() {
             let exported = Box::pin(self.export_at_peer(sha256, cached_timeout)).await;
             image = exported.ok().flatten();
@@ -110,24 +101,13 @@ impl Packages {
         Ok(None)
     }
 
-    /// Queries all live peers. A failure yields an empty response.
-    fn ask_all<'a>(&'a self, query: &'a Query) -> FuturesUnordered<BoxFuture<'a, (NodeId, Bytes)>> {
-        let answers = FuturesUnordered::<BoxFuture<'a, (NodeId, Bytes)>>::new();
-        for peer in self.0.args.peers.live() {
-            answers.push(Box::pin(async move {
-                let answer = self.ask(&peer, query, LOOKUP_TIMEOUT).await;
-                (peer, answer.unwrap_or_default())
-            }));
-        }
-        answers
-    }
-
-    /// Returns the first non-empty response from a live peer.
-    async fn first_answer(&self, query: &Query) -> Option<Bytes> {
-        let mut answers = self.ask_all(query);
+    async fn find_manifest_at_peers(&self, space: &Space, sha256: Digest) -> Option<StoredImage> {
+        let peers = &self.0.args.peers;
+        let space = space.clone();
+        let mut answers = peers.ask_each(peers.live(), &ReadManifest { space, sha256 });
         while let Some((_, answer)) = answers.next().await {
-            if !answer.is_empty() {
-                return Some(answer);
+            if let Ok(ImageRecord(Ok(image))) = answer {
+                return Some(image);
             }
         }
         None
@@ -140,20 +120,30 @@ impl Packages {
         sha256: Digest,
         cached_timeout: Duration,
     ) -> Result<Option<StoredImage>, Error> {
-        let query = Query::CanExportImage {
-            sha256,
-            architecture: ARCH.to_owned(),
-        };
-        let mut answers = self.ask_all(&query);
+        let peers = &self.0.args.peers;
+        let architecture = ARCH.to_owned();
+        let mut answers = peers.ask_each(
+            peers.live(),
+            &CanExportImage {
+                sha256,
+                architecture,
+            },
+        );
         let mut holders = Vec::new();
         while let Some((peer, answer)) = answers.next().await {
-            if answer == CACHED {
-                holders.push(peer);
-            } else if !answer.is_empty() {
-                drop(answers);
-                let export = Query::ExportImage { sha256 };
-                let timeout = self.settings().transfer_timeout;
-                return self.request_export(&peer, &export, timeout).await.map(Some);
+            match answer {
+                Ok(Export::Stored) => {
+                    drop(answers);
+                    let timeout = self.settings().transfer_timeout;
+                    return self
+                        .request_export(&peer, ExportImage { sha256 }, timeout)
+                        .await
+                        .map(Some);
+                }
+                Ok(Export::Cached) => holders.push(peer),
+                Ok(Export::Impossible) => {}
+                // The registry may have the image, so an unresponsive peer must not fail the start.
+                Err(error) => tracing::info!(%sha256, %error, "image lookup on a peer failed"),
             }
         }
         Ok(self.fetch_cached(holders, sha256, cached_timeout).await)
@@ -162,12 +152,12 @@ impl Packages {
     pub(super) async fn request_export(
         &self,
         peer: &NodeId,
-        query: &Query,
+        request: impl PeerRequest<Response = ImageRecord>,
         timeout: Duration,
     ) -> Result<StoredImage, Error> {
-        let answer = self.ask(peer, query, timeout).await?;
-        serde_json::from_slice::<StoredImage>(&answer).map_err(|_| {
-            let why = String::from_utf8_lossy(&answer);
+        let response = self.0.args.peers.within(timeout).ask(peer, &request);
+        let ImageRecord(image) = response.await?;
+        image.map_err(|why| {
             Error::Unavailable(format!("peer {peer} cannot export the image: {why}"))
         })
     }

@@ -327,7 +327,7 @@ async fn pulled_image_is_not_offered_to_other_architectures() {
         (json!({"sha256": sha256, "architecture": own}), "cached"),
     ] {
         let query = json!({"CanExportImage": fields}).to_string();
-        let answer = node.packages.answer(query.as_bytes()).await.unwrap();
+        let answer = answer(&node.packages, query.clone().into()).await;
         assert_eq!(answer, expected, "{query}");
     }
 }

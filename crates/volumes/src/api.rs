@@ -4,8 +4,8 @@ use protocol::api::{VolumeBackup, VolumeOperation, VolumeRestore};
 use protocol::{NodeId, Record, Space, Volume, VolumeName};
 
 use crate::operations::node_of;
-use crate::peers::{Request, Task};
 use crate::records::Records;
+use crate::requests::{FindOperation, ListBackups, StartOperation, Task};
 use crate::switch::Purpose;
 use crate::{Error, Volumes};
 
@@ -24,15 +24,8 @@ impl Volumes {
             .status()
             .await?
             .ok_or(backups::Error::NotScheduled)?;
-        self.ask(
-            &node,
-            &Request::Start {
-                space,
-                name,
-                task: Task::Backup,
-            },
-        )
-        .await
+        let task = Task::Backup;
+        self.ask(&node, &StartOperation { space, name, task }).await
     }
 
     /// Starts to move a volume and the rest of its [group](Volume::group).
@@ -54,15 +47,9 @@ impl Volumes {
                 self.choose_node(None, &group, Purpose::Move).await?.name
             }
         };
-        self.ask(
-            &owner,
-            &Request::Start {
-                space,
-                name,
-                task: Task::Move { node },
-            },
-        )
-        .await
+        let task = Task::Move { node };
+        self.ask(&owner, &StartOperation { space, name, task })
+            .await
     }
 
     /// Starts a restore. An admin's restore may exceed the space's quota.
@@ -82,15 +69,8 @@ impl Volumes {
         let node = self
             .reader_of(&space, &name, wanted.from.as_deref())
             .await?;
-        self.ask(
-            &node,
-            &Request::Start {
-                space,
-                name,
-                task: Task::Restore { wanted, is_admin },
-            },
-        )
-        .await
+        let task = Task::Restore { wanted, is_admin };
+        self.ask(&node, &StartOperation { space, name, task }).await
     }
 
     /// Returns the progress of an operation.
@@ -104,7 +84,7 @@ impl Volumes {
         let Some(node) = node_of(&id) else {
             return Err(unknown);
         };
-        let found: Option<_> = self.ask(&node, &Request::Operation { space, id }).await?;
+        let found = self.ask(&node, &FindOperation { space, id }).await?;
         found.ok_or(unknown)
     }
 
@@ -119,8 +99,7 @@ impl Volumes {
         from: Option<String>,
     ) -> Result<Vec<VolumeBackup>, Error> {
         let node = self.reader_of(&space, &name, from.as_deref()).await?;
-        self.ask(&node, &Request::Backups { space, name, from })
-            .await
+        self.ask(&node, &ListBackups { space, name, from }).await
     }
 
     /// Lists the volumes on a node as `SPACE/NAME`.

@@ -12,11 +12,11 @@ use protocol::{Space, Volume, VolumeName};
 use support::clock::now_ms;
 
 use crate::operations::Operation;
-use crate::peers::Request;
 use crate::prune::prune;
 use crate::reachability::while_reachable;
 use crate::records::{BackupState, Records};
 use crate::repository::{Marker, ROOT, Repository, find_markers, list_repositories};
+use crate::requests::FindBackup;
 use crate::restic::{Repack, Restic};
 use crate::schedule::Attempt;
 use crate::service::{disk_of, sized_for_content};
@@ -271,15 +271,19 @@ impl GroupBackup<'_> {
     async fn record(&self, target: &Target<'_>, backup: &VolumeBackup) -> Result<(), Error> {
         let mut peers = self.volumes.live_peers();
         peers.truncate(WITNESSES_MAX);
-        let request = Request::FindsBackup {
+        let request = FindBackup {
             space: target.volume.space.clone(),
             name: target.volume.name.clone(),
             snapshot: backup.snapshot.clone(),
         };
-        let found: Vec<bool> = self.volumes.ask_each(&peers, &request).await;
+        let answers = self.volumes.ask_each(&peers, &request).await;
+        let found: Vec<bool> = answers.into_iter().flatten().collect();
         let record = |state: &mut BackupState| {
             state.last = Some(backup.clone());
-            state.is_unshared = !found.is_empty() && !found.contains(&true);
+            // If no peer could look, the last verdict stands.
+            if peers.is_empty() || !found.is_empty() {
+                state.is_unshared = !found.is_empty() && !found.contains(&true);
+            }
             state.inventory.backups.push(backup.into());
         };
         target.update(record).await

@@ -6,8 +6,8 @@ use protocol::{Space, Volume, VolumeName};
 use store::retry_on_conflict;
 use tokio::time::{Instant, sleep};
 
-use crate::peers::Request;
 use crate::records::Records;
+use crate::requests::ReconcileDisks;
 use crate::{Error, Volumes};
 
 /// How long a deletion waits for the instance of a deleted function to stop.
@@ -26,7 +26,7 @@ impl Volumes {
         };
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let outcome = self.ask::<()>(&volume.node_id, &Request::Reconcile).await;
+            let outcome = self.ask(&volume.node_id, &ReconcileDisks).await;
             // The error may concern another disk.
             if outcome.is_ok()
                 || !Records::read(&*self.args.store)

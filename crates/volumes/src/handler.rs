@@ -2,74 +2,46 @@
 
 use std::sync::Arc;
 
-use actors::queries::QueryHandler;
-use boxed_async::boxed_async;
-use bytes::Bytes;
 use futures_util::FutureExt;
+use peer_requests::Raw;
 use protocol::api::VolumeOperation;
 use protocol::stored::encode;
 use protocol::{Space, VolumeName};
 
-use crate::peers::{FAILED, NodeReport, PREFIX, Request, SUCCEEDED, Task};
+use crate::requests::{
+    FetchImage, FetchPassword, FindBackup, FindOperation, FindPassword, ImportDisk, ListBackups,
+    NodeReport, Outcome, ReadChunk, ReconcileDisks, ReportVolumes, StartOperation, Task,
+};
 use crate::{Error, Volumes};
 
-#[boxed_async]
-impl QueryHandler for Volumes {
-    async fn answer(&self, query: Bytes) -> Option<Bytes> {
-        let request = serde_json::from_slice(query.strip_prefix(PREFIX)?).ok()?;
-        let (outcome, mut answer) = match Box::pin(self.this.upgrade()?.handle(request)).await {
-            Ok(content) => (SUCCEEDED, content),
-            Err(error) => (FAILED, encode(&error)),
-        };
-        answer.insert(0, outcome);
-        Some(answer.into())
-    }
-}
-
 impl Volumes {
-    async fn handle(self: Arc<Self>, request: Request) -> Result<Vec<u8>, Error> {
-        Ok(match request {
-            Request::Report => encode(&self.report().await?),
-            Request::Start { space, name, task } => encode(&self.start(&space, &name, task)?),
-            Request::Operation { space, id } => encode(&self.operations.find(&space, &id)),
-            Request::Backups { space, name, from } => {
-                let markers = self
-                    .markers(&space, &name, from.as_deref(), usize::MAX)
-                    .await?;
-                encode(
-                    &markers
-                        .iter()
-                        .map(|(_, marker)| &marker.backup)
-                        .collect::<Vec<_>>(),
-                )
-            }
-            Request::FindsBackup {
-                space,
-                name,
-                snapshot,
-            } => {
-                self.password().await?;
-                let newest = self
-                    .markers(&space, &name, None, 1)
-                    .await
-                    .unwrap_or_default();
-                encode(
-                    &newest
-                        .iter()
-                        .any(|(_, marker)| marker.backup.snapshot == snapshot),
-                )
-            }
-            Request::FetchPassword => encode(&self.password().await.map(drop)?),
-            Request::Password { fingerprint } => {
-                encode(&self.password_files.find(&fingerprint).await?)
-            }
-            Request::FetchImage { volume, operation } => {
-                encode(&self.fetch_image(&volume, &operation).await?)
-            }
-            Request::Import { label, operation } => encode(&self.import(&label, operation).await?),
-            Request::Read { disk, offset } => self.transfers.read_chunk(&disk, offset).await?,
-            Request::Reconcile => encode(&self.reconcile().await?),
-        })
+    pub(crate) fn add_handlers(self: &Arc<Self>) {
+        let handlers = self.args.control.handlers.of(self);
+        handlers
+            .on(|this, ReportVolumes| async move { Outcome(this.report().await) })
+            .on(|this, StartOperation { space, name, task }| async move { Outcome(this.start(&space, &name, task)) })
+            .on(|this, FindOperation { space, id }| async move { Outcome(Ok(this.operations.find(&space, &id))) })
+            .on(|this, ListBackups { space, name, from }| async move {
+                let markers = this.markers(&space, &name, from.as_deref(), usize::MAX).await;
+                Outcome(markers.map(|all| all.into_iter().map(|(_, marker)| marker.backup).collect()))
+            })
+            .on(|this, request: FindBackup| async move { Outcome(this.finds_backup(request).await) })
+            .on(|this, FetchPassword| async move { Outcome(this.password().await.map(drop)) })
+            .on(|this, FindPassword { fingerprint }| async move { Outcome(this.password_files.find(&fingerprint).await) })
+            .on(|this, FetchImage { volume, operation }| async move { Outcome(this.fetch_image(&volume, &operation).await) })
+            .on(|this, ImportDisk { label, operation }| async move { Outcome(this.import(&label, operation).await) })
+            .on(|this, ReadChunk { disk, offset }| async move {
+                let chunk = this.transfers.read_chunk(&disk, offset).await;
+                Outcome(chunk.map(|chunk| Raw(chunk.into())))
+            })
+            .on(|this, ReconcileDisks| async move { Outcome(this.reconcile().await) });
+    }
+
+    async fn finds_backup(&self, request: FindBackup) -> Result<bool, Error> {
+        self.password().await?;
+        let newest = self.markers(&request.space, &request.name, None, 1).await;
+        let mut newest = newest.into_iter().flatten();
+        Ok(newest.any(|(_, marker)| marker.backup.snapshot == request.snapshot))
     }
 
     async fn report(&self) -> Result<NodeReport, Error> {

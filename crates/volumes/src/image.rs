@@ -6,7 +6,7 @@ use protocol::Volume;
 use providers::VolumeMount;
 
 use crate::operations::Operation;
-use crate::peers::Request;
+use crate::requests::FetchImage;
 use crate::service::disk_of;
 use crate::switch::Switch;
 use crate::transfer::copy_label;
@@ -40,11 +40,11 @@ impl Volumes {
                 continue;
             }
             fetched.extend(volume.users());
-            let request = Request::FetchImage {
+            let request = FetchImage {
                 volume: volume.clone(),
                 operation: operation.view().id,
             };
-            self.ask::<()>(&volume.node_id, &request).await?;
+            self.ask(&volume.node_id, &request).await?;
         }
         Ok(())
     }

@@ -42,6 +42,7 @@ mod reconcile;
 mod records;
 mod relocate;
 mod repository;
+pub mod requests;
 mod restic;
 mod restore;
 mod scan;

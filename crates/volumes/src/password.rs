@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use store::{Entry, Precondition, retry_on_conflict, unless_conflict};
 
-use crate::peers::Request;
+use crate::requests::{FetchPassword, FindPassword};
 use crate::{Error, Volumes};
 
 const KEY: &str = "volume-backups/password";
@@ -51,8 +51,7 @@ impl Volumes {
             backups.set_recovery_key(password).await?;
         }
         // A peer that is down fetches the password when it starts.
-        self.ask_each::<()>(&self.live_peers(), &Request::FetchPassword)
-            .await;
+        self.ask_each(&self.live_peers(), &FetchPassword).await;
         Ok(())
     }
 
@@ -97,21 +96,25 @@ impl Volumes {
         if let Some(password) = self.password_files.find(&wanted).await? {
             return Ok(Secret::new(password));
         }
-        let answers: Vec<Option<String>> = self
-            .ask_each(
-                &self.live_peers(),
-                &Request::Password {
-                    fingerprint: wanted.clone(),
-                },
-            )
-            .await;
-        let password = answers
-            .into_iter()
-            .flatten()
-            .find(|password| fingerprint(password) == wanted)
-            .ok_or_else(lost)?;
-        self.password_files.save(&password).await?;
-        Ok(Secret::new(password))
+        let request = FindPassword {
+            fingerprint: wanted.clone(),
+        };
+        let mut error = lost();
+        for answer in self.ask_each(&self.live_peers(), &request).await {
+            match answer {
+                Ok(Some(password)) if fingerprint(&password) == wanted => {
+                    self.password_files.save(&password).await?;
+                    return Ok(Secret::new(password));
+                }
+                Ok(_) => {}
+                Err(why) => {
+                    error = Error::Unreachable(format!(
+                        "a node that may have the recovery key did not provide it: {why}"
+                    ))
+                }
+            }
+        }
+        Err(error)
     }
 
     pub(crate) async fn password_or_new(&self) -> Result<Secret, Error> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use actors::Control;
 use backups::Backups;
@@ -24,7 +24,6 @@ use crate::transfer::Transfers;
 /// The volume service of one node.
 pub struct Volumes {
     pub(crate) args: Args,
-    pub(crate) this: Weak<Self>,
     pub(crate) operations: Operations,
     pub(crate) transfers: Transfers,
     pub(crate) password_files: PasswordFiles,
@@ -32,7 +31,7 @@ pub struct Volumes {
     /// copy.
     pub(crate) manual_backups: Semaphore,
     pub(crate) reconciling: Semaphore,
-    /// See [`crate::peers::NodeReport::idle_available_bytes`].
+    /// See [`crate::requests::NodeReport::idle_available_bytes`].
     pub(crate) idle_available_bytes: Mutex<Option<u64>>,
 }
 
@@ -59,18 +58,16 @@ pub struct Args {
 impl Volumes {
     /// Creates the service and starts handling peer requests. Scheduled backups start with [`Volumes::run`].
     pub fn new(args: Args) -> Arc<Self> {
-        let volumes = Arc::new_cyclic(|this| Self {
+        let volumes = Arc::new(Self {
             password_files: PasswordFiles::new(&args.settings.node.data_dir),
             args,
-            this: Weak::clone(this),
             operations: Operations::default(),
             transfers: Transfers::default(),
             manual_backups: Semaphore::new(1),
             reconciling: Semaphore::new(1),
             idle_available_bytes: Mutex::default(),
         });
-        let handler = Arc::downgrade(&volumes);
-        volumes.args.control.queries.add_handler(handler);
+        volumes.add_handlers();
         volumes
     }
 

@@ -11,8 +11,8 @@ use store::retry_on_conflict;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::operations::Operation;
-use crate::peers::{NodeReport, Request};
 use crate::records::{Records, next_generation, set_aside};
+use crate::requests::{NodeReport, ReconcileDisks, ReportVolumes};
 use crate::{Error, Volumes};
 
 /// Longer than an instance may take to stop.
@@ -113,8 +113,18 @@ impl Volumes {
         volumes: &[Volume],
         purpose: Purpose,
     ) -> Result<NodeReport, Error> {
-        let mut reports: Vec<NodeReport> =
-            self.ask_each(&self.live_nodes(), &Request::Report).await;
+        let nodes = self.live_nodes();
+        let answers = self.ask_each(&nodes, &ReportVolumes).await;
+        let named = name.and_then(|name| self.live_id(name));
+        let mut reports = Vec::new();
+        let mut rejections = Vec::new();
+        for (node, answer) in nodes.iter().zip(answers) {
+            match answer {
+                Ok(report) => reports.push(report),
+                Err(error) if named.as_ref() == Some(node) => return Err(error),
+                Err(error) => rejections.extend(name.is_none().then(|| error.to_string())),
+            }
+        }
         // A deploy cannot change the placement while the volume's node is down, so labels must not block the
         // operator's choice.
         let checks_labels =
@@ -137,7 +147,6 @@ impl Volumes {
         let drained = self.args.control.catalog.drains().marks().await?.names;
         let functions = self.functions_of(volumes);
         let registered = self.registered();
-        let mut rejections = Vec::new();
         for report in reports {
             let is_other = report.id != volumes[0].node_id;
             let stored = registered
@@ -249,8 +258,7 @@ impl Volumes {
         }
         // A node that misses this request reconciles in its next periodic run.
         let nodes = BTreeSet::from([switch.after[0].node_id.clone(), self.args.node_id.clone()]);
-        self.ask_each::<()>(&Vec::from_iter(nodes), &Request::Reconcile)
-            .await;
+        self.ask_each(&Vec::from_iter(nodes), &ReconcileDisks).await;
         outcome
     }
 

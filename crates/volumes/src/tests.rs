@@ -10,4 +10,5 @@ mod runtime;
 mod sharing;
 mod store;
 mod switch;
+mod unheard;
 mod verify;

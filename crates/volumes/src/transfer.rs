@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use peer_requests::Raw;
 use protocol::{DiskId, Volume};
 use providers::DiskArchive;
 
 use crate::operations::{Operation, node_of};
-use crate::peers::Request;
 use crate::records::set_aside;
+use crate::requests::{ImportDisk, ReadChunk};
 use crate::{Error, Volumes};
 
 const CHUNK_BYTES: usize = 4 << 20;
@@ -105,7 +106,7 @@ impl Volumes {
         let _guard = self.transfers.serve(&volume.disk, operation.count(archive));
         self.ask(
             &volume.node_id,
-            &Request::Import {
+            &ImportDisk {
                 label: copy_label(volume),
                 operation: operation.view().id,
             },
@@ -131,8 +132,8 @@ impl Volumes {
             let source = source.clone();
             let disk = disk.clone();
             async move {
-                let chunk = this
-                    .ask_bytes(&source, &Request::Read { disk, offset })
+                let Raw(chunk) = this
+                    .ask(&source, &ReadChunk { disk, offset })
                     .await
                     .map_err(io::Error::other)?;
                 let end = offset + chunk.len() as u64;

@@ -6,9 +6,9 @@ use protocol::api::{Findings, VolumeState, VolumeView};
 use protocol::{Space, Volume};
 use support::clock::now_ms;
 
-use crate::peers::{NodeReport, Request};
 use crate::problems::{self, CHECKS, Facts};
 use crate::records::{BackupState, Records};
+use crate::requests::{NodeReport, ReportVolumes};
 use crate::service::disk_of;
 use crate::{Error, Volumes};
 
@@ -55,7 +55,9 @@ impl Volumes {
         };
         let mut nodes = self.live_nodes();
         nodes.retain(|node| volumes.iter().any(|volume| volume.node_id == *node));
-        let reports: Vec<NodeReport> = self.ask_each(&nodes, &Request::Report).await;
+        // The volumes of a node without a report are shown as away.
+        let answers = self.ask_each(&nodes, &ReportVolumes).await;
+        let reports: Vec<NodeReport> = answers.into_iter().flatten().collect();
         let is_away = |volume: &Volume| reports.iter().all(|report| report.id != volume.node_id);
         let drained = if volumes.iter().any(is_away) {
             self.args.control.catalog.drains().marks().await?.names

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use actors::executor::{Journal, Launchers};
 use actors::processors::{CpuMeter, CpuSample};
-use actors::queries::QueryHandler;
 use actors::router::announce::StateAnnouncer;
 use actors::supervisor::{self, SupervisorArgs};
 use backups::Backups;
@@ -84,6 +83,23 @@ impl Cluster {
         cluster.schedule(360, 7).await;
         cluster.assert_in_service().await;
         cluster
+    }
+
+    /// Makes a node miss all requests, although gossip reports it as alive.
+    pub(super) fn pause(&self, name: &str) {
+        self.network
+            .nodes
+            .lock()
+            .remove(&name.parse::<NodeId>().unwrap());
+        self.network.scripted.hang_queries();
+    }
+
+    /// Makes a node reject all requests, as it does while it starts.
+    pub(super) fn stop_handling(&self, name: &str) {
+        self.network
+            .nodes
+            .lock()
+            .remove(&name.parse::<NodeId>().unwrap());
     }
 
     /// Stores a volume of these functions, with a disk on `n1`.
@@ -357,7 +373,7 @@ impl PeerClient for Network {
     ) -> Result<Bytes, peer::Error> {
         let node = self.nodes.lock().get(&peer.id).and_then(Weak::upgrade);
         if let Some(node) = node
-            && let Some(response) = node.answer(query.clone()).await
+            && let Ok(response) = node.args.control.handlers.dispatch(query.clone()).await
         {
             return Ok(response);
         }

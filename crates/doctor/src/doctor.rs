@@ -7,25 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::Control;
-use actors::queries::QueryHandler;
 use background::Emitter;
-use boxed_async::boxed_async;
-use bytes::Bytes;
 use cluster::{MemberList, Members};
 use config::Settings;
-use monitor::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
+use monitor::requests::NodeResponses;
 use monitor::{Monitor, TickCache};
 use parking_lot::Mutex;
 use protocol::api::{Finding, Findings, Severity};
 use protocol::{NodeId, Space};
-use serde::{Deserialize, Serialize};
 use store::Store;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::containers::{self, ContainerProbe};
 use crate::log::FindingLog;
-use crate::results::{BacklogBaselines, Selection};
+use crate::requests::{Probe, ReadResults, ReadSuspects, ReadWorkloads, RunChecks};
+use crate::results::BacklogBaselines;
 use crate::rules::{self, CLUSTER_CHECKS, NODE_CHECKS, WORKLOADS};
 
 /// How often a node runs its checks for the metrics.
@@ -34,6 +31,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_mins(1);
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for gathering facts, which runs at most two probes in sequence.
 pub(crate) const TIME_MAX: Duration = PROBE_TIMEOUT.saturating_mul(2);
+const _: () = assert!(TIME_MAX.as_secs() < peer_requests::Kind::RunChecks.timeout().as_secs());
 
 /// Lists the cluster's machines, including those that gossip has forgotten.
 pub trait MachineList: std::fmt::Debug + Send + Sync {
@@ -89,16 +87,6 @@ pub struct Doctor {
     pub(crate) started_at: Instant,
 }
 
-/// A JSON query for one node's part of the checks. A node rejects queries that its version does not support.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Query {
-    Findings,
-    Probe,
-    Workloads,
-    Suspects,
-    Results(Selection),
-}
-
 impl Doctor {
     /// Creates the doctor and starts handling peer queries.
     pub fn new(args: DoctorArgs) -> Arc<Self> {
@@ -114,8 +102,13 @@ impl Doctor {
             log: Mutex::default(),
             started_at: Instant::now(),
         });
-        let handler = Arc::downgrade(&doctor);
-        doctor.args.control.queries.add_handler(handler);
+        let handlers = doctor.args.control.handlers.of(&doctor);
+        handlers
+            .on(|this, RunChecks| async move { this.findings_here().await })
+            .on(|this, Probe| async move { this.answer_probe() })
+            .on(|this, ReadWorkloads| async move { this.workload_report() })
+            .on(|this, ReadSuspects| async move { this.suspects() })
+            .on(|this, ReadResults(selection)| async move { this.results(&selection) });
         doctor
     }
 
@@ -130,12 +123,7 @@ impl Doctor {
     pub async fn findings(&self) -> Findings {
         let run = async {
             let (parts, shared) = tokio::join!(
-                ask_nodes(
-                    &self.args.control,
-                    encode(&Query::Findings),
-                    TIME_MAX + TIMEOUT,
-                    self.findings_here()
-                ),
+                self.args.monitor.gather(RunChecks, self.findings_here()),
                 self.cluster_findings(),
             );
             let mut report = merge(parts);
@@ -212,19 +200,6 @@ impl Doctor {
     }
 }
 
-#[boxed_async]
-impl QueryHandler for Doctor {
-    async fn answer(&self, query: Bytes) -> Option<Bytes> {
-        Some(match serde_json::from_slice(&query).ok()? {
-            Query::Findings => encode(&self.findings_here().await),
-            Query::Probe => encode(&self.answer_probe()),
-            Query::Workloads => encode(&self.workload_report()),
-            Query::Suspects => encode(&self.suspects()),
-            Query::Results(selection) => encode(&self.results(&selection)),
-        })
-    }
-}
-
 fn export(checks: impl IntoIterator<Item = &'static str>, findings: &[Finding]) {
     for check in checks {
         for severity in [Severity::Error, Severity::Warning] {
@@ -252,7 +227,8 @@ fn merge(parts: NodeResponses<Findings>) -> Findings {
             subjects.entry(finding).or_default().insert(node);
         }
     }
-    let mut findings: Vec<_> = parts.missing.iter().map(rules::unreported).collect();
+    // The check `nodes` reports those that are down.
+    let mut findings: Vec<_> = parts.unheard.iter().map(rules::unreported).collect();
     for (finding, nodes) in subjects {
         if reporters.len() > 1 && nodes == reporters {
             findings.push(finding);
@@ -305,7 +281,8 @@ mod tests {
         };
         let merged = merge(NodeResponses {
             answers: vec![report("a", "disk"), report("b", "clock")],
-            missing: vec![MissingNode {
+            down: Vec::new(),
+            unheard: vec![MissingNode {
                 node: "c".to_owned(),
                 error: "refused".to_owned(),
             }],

@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::Control;
-use actors::queries::PeerQueries;
 use actors::view::Readiness;
 use background::Emitter;
 use background::executions::Capacity;
 use catalog::Registry;
 use cluster::{Member, Members};
 use futures_util::future::{join, join_all};
-use monitor::query::encode;
+use peer_requests::Peers;
 use protocol::{FunctionId, NodeId, Space};
 use queue::backend::Backlog;
 use serde::{Deserialize, Serialize};
@@ -25,11 +24,12 @@ use support::maintenance::{self, FailingTask};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
-use crate::doctor::{Doctor, INTERVAL, PROBE_TIMEOUT, Query};
+use crate::doctor::{Doctor, INTERVAL, PROBE_TIMEOUT};
 use crate::facts::{
     Backup, DeadPeer, Etcd, Facts, LivePeer, Reachability, WorkflowQuota, manages_etcd,
 };
 use crate::machine;
+use crate::requests::Probe;
 
 /// The limit on each kind of probe: live peers, dead peers and seeds. In a cluster of up to nine nodes, each node
 /// probes all others.
@@ -42,7 +42,7 @@ const BACKUP_STATUS_KEY: &str = "backups/status";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ProbeResponse {
+pub struct ProbeResponse {
     now_ms: Option<u64>,
     join_port: Option<u16>,
     etcd_ports: Vec<u16>,
@@ -87,7 +87,6 @@ impl Doctor {
         backlogs: Vec<Backlog>,
     ) -> Facts<'_> {
         let readiness = control.view.readiness();
-        let queries = &control.queries;
         let args = &self.args;
         let members: Arc<Members> = Arc::clone(&args.members.borrow());
         let (later, earlier) = split_live(&members, &args.node_id);
@@ -100,7 +99,7 @@ impl Doctor {
         for &member in live.iter().take(PROBED_MAX) {
             // A draining node closes its ports before it leaves gossip.
             if !member.state.is_draining {
-                peers.push(probe_live(member, queries));
+                peers.push(probe_live(member, &control.peers));
             }
         }
         let listed = self.listed_nodes();
@@ -133,7 +132,7 @@ impl Doctor {
             backup,
             executions,
         ) = tokio::join!(
-            join(join_all(peers), ask_each(unprobed, queries)),
+            join(join_all(peers), ask_each(unprobed, &control.peers)),
             join_all(dead),
             join(unheard, Box::pin(self.drained_nodes(has_dead))),
             self.probe_seeds(members.is_empty()),
@@ -435,31 +434,26 @@ fn all_lack_listener(live_len: usize, replies: impl Iterator<Item = bool>) -> bo
 }
 
 /// Returns for each peer whether it reports that it lacks a domain listener.
-async fn ask_each(members: &[&Member], queries: &PeerQueries) -> Vec<bool> {
+async fn ask_each(members: &[&Member], peers: &Peers) -> Vec<bool> {
     let mut asking = Vec::new();
     for member in members {
-        asking.push(ask_peer(member, queries));
+        asking.push(ask_peer(member, peers));
     }
     let answers = join_all(asking).await;
     let lacking = answers.iter().map(|answer| answer.lacks_domain_listener);
     lacking.collect()
 }
 
-/// Returns the default response if the peer does not respond.
-async fn ask_peer(member: &Member, queries: &PeerQueries) -> ProbeResponse {
-    let query = encode(&Query::Probe);
-    let answer = queries.ask(&member.peer, query, PROBE_TIMEOUT).await;
-    answer
-        .ok()
-        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-        .unwrap_or_default()
+/// Returns the default response, which confirms nothing, if the peer does not respond.
+async fn ask_peer(member: &Member, peers: &Peers) -> ProbeResponse {
+    peers.ask(&member.id, &Probe).await.unwrap_or_default()
 }
 
-async fn probe_live(member: &Member, queries: &PeerQueries) -> LivePeer {
+async fn probe_live(member: &Member, peers: &Peers) -> LivePeer {
     let address = member.peer.address;
     let ask = async {
         let sent_ms = local_ms();
-        let answer = ask_peer(member, queries).await;
+        let answer = ask_peer(member, peers).await;
         (sent_ms, answer, local_ms())
     };
     // Open a new connection, because a firewall may still allow established ones.

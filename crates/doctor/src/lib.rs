@@ -16,6 +16,7 @@ mod facts;
 mod gather;
 mod log;
 mod machine;
+pub mod requests;
 mod results;
 mod rules;
 mod schedules;

@@ -9,15 +9,16 @@ use actors::calls::FunctionKey;
 use actors::results::{ResultLog, ResultSeries};
 use background::run_times::ScheduleKey;
 use catalog::Registry;
-use monitor::query::{TIMEOUT, ask_nodes, encode};
+use monitor::requests::NodeResponses;
 use protocol::ScheduleRecord;
 use protocol::api::Findings;
 use protocol::time::unix_ms;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
-use crate::doctor::{Doctor, Query};
+use crate::doctor::Doctor;
 use crate::facts::{GrowingBacklog, ResultFacts};
+use crate::requests::{ReadResults, ReadSuspects};
 use crate::rules;
 use crate::schedules::RunDurations;
 
@@ -26,10 +27,10 @@ const SUSPECTS_MAX: usize = 200;
 /// A backlog is watched once its oldest delivery has waited this long, as by the alert `HearthQueueBehind`.
 const BACKLOG_AGE_MIN_MS: u64 = 15 * 60_000;
 
-/// One node's response to [`Query::Suspects`]. It is empty while nothing fails.
+/// One node's response to [`ReadSuspects`]. It is empty while nothing fails.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Suspects {
+pub struct Suspects {
     /// The functions with recent failures.
     functions: Vec<FunctionKey>,
     backlogs: Vec<(FunctionKey, GrowingBacklog)>,
@@ -37,18 +38,18 @@ pub(crate) struct Suspects {
     long_runs: Vec<(ScheduleKey, Duration)>,
 }
 
-/// What [`Query::Results`] asks about.
+/// What [`ReadResults`] asks about.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Selection {
+pub struct Selection {
     functions: BTreeSet<FunctionKey>,
     schedules: BTreeSet<ScheduleKey>,
 }
 
-/// One node's response to [`Query::Results`].
+/// One node's response to [`ReadResults`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Results {
+pub struct Results {
     series: Vec<ResultSeries>,
     /// The longest recent successful run of each schedule.
     usual_runs: Vec<(ScheduleKey, Duration)>,
@@ -65,7 +66,7 @@ impl Doctor {
         let registry = control.registry.get();
         let own = async { self.suspects() };
         let (suspects, schedules) = tokio::join!(
-            ask_nodes(control, encode(&Query::Suspects), TIMEOUT, own),
+            self.args.monitor.gather(ReadSuspects, own),
             Box::pin(self.read_schedules(&registry)),
         );
         let mut selection = Selection::default();
@@ -93,7 +94,8 @@ impl Doctor {
                 .take(SUSPECTS_MAX),
         );
 
-        for results in self.ask_for_results(selection).await {
+        let results = self.ask_for_results(selection).await;
+        for (_, results) in results.answers {
             for series in results.series {
                 functions
                     .entry(series.function.clone())
@@ -107,22 +109,23 @@ impl Doctor {
             facts.usual_duration = runs.usual(&facts.key());
         }
         functions.retain(|function, facts| describe_function(&registry, function, facts).is_some());
-        rules::apply_to_results(&functions, schedules.as_deref())
+        let mut report = rules::apply_to_results(&functions, schedules.as_deref());
+        if !suspects.unheard.is_empty() || !results.unheard.is_empty() {
+            omit_passed_checks(&mut report);
+        }
+        report
     }
 
     /// Asks all nodes, because those without failures have the successes that put them in proportion.
-    async fn ask_for_results(&self, selection: Selection) -> Vec<Results> {
+    async fn ask_for_results(&self, selection: Selection) -> NodeResponses<Results> {
         if selection.functions.is_empty() && selection.schedules.is_empty() {
-            return Vec::new();
+            return Vec::new().into();
         }
         let own = self.results(&selection);
-        let query = encode(&Query::Results(selection));
-        let responses = ask_nodes(&self.args.control, query, TIMEOUT, async { own }).await;
-        responses
-            .answers
-            .into_iter()
-            .map(|(_, results)| results)
-            .collect()
+        self.args
+            .monitor
+            .gather(ReadResults(selection), async { own })
+            .await
     }
 
     pub(crate) fn suspects(&self) -> Suspects {
@@ -217,6 +220,12 @@ impl BacklogBaselines {
     }
 }
 
+/// A check has not passed while a live node, which may have failures, is unheard.
+fn omit_passed_checks(report: &mut Findings) {
+    let Findings { checks, findings } = report;
+    checks.retain(|check| findings.iter().any(|finding| finding.check == *check));
+}
+
 /// Adds what the registry knows about a function. Returns `None` if it no longer exists.
 fn describe_function(
     registry: &Registry,
@@ -238,6 +247,22 @@ mod tests {
     use std::time::UNIX_EPOCH;
 
     use super::*;
+
+    #[test]
+    fn incomplete_report_keeps_its_findings_but_passes_no_check() {
+        let unheard = monitor::api::MissingNode {
+            node: "n2".to_owned(),
+            error: String::new(),
+        };
+        let finding = rules::unreported(&unheard);
+        let mut report = Findings {
+            checks: vec!["calls".to_owned(), finding.check.clone()],
+            findings: vec![finding.clone()],
+        };
+        omit_passed_checks(&mut report);
+        assert_eq!(report.checks, [finding.check.as_str()]);
+        assert_eq!(report.findings, [finding]);
+    }
 
     #[test]
     fn backlog_is_reported_only_while_it_is_old_and_growing() {

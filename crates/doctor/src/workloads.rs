@@ -8,14 +8,15 @@ use actors::availability::FunctionAvailability;
 use actors::calls::FunctionKey;
 use actors::view::Readiness;
 use catalog::Registry;
-use monitor::query::{NodeResponses, TIMEOUT, ask_nodes, encode};
+use monitor::requests::NodeResponses;
 use protocol::Workload;
 use protocol::api::Finding;
 use protocol::workload::Kind;
 use serde::{Deserialize, Serialize};
 
-use crate::doctor::{Doctor, Query};
+use crate::doctor::Doctor;
 use crate::facts::{NodeView, WorkloadFacts};
+use crate::requests::ReadWorkloads;
 use crate::rules;
 
 /// A node that has started more recently has not watched for long enough to time an outage.
@@ -23,10 +24,10 @@ const UPTIME_MIN: Duration = Duration::from_mins(1);
 /// A node that has not heard from the store for longer may lack the current functions.
 const STALENESS_MAX: Duration = Duration::from_secs(15);
 
-/// One node's response to [`Query::Workloads`].
+/// One node's response to [`ReadWorkloads`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct WorkloadReport {
+pub struct WorkloadReport {
     /// Whether a function that is not listed can be assumed to run.
     is_reliable: bool,
     functions: Vec<(FunctionKey, FunctionAvailability)>,
@@ -41,9 +42,9 @@ impl Doctor {
         let control = &self.args.control;
         let run = async {
             let own = async { self.workload_report() };
-            let reports = ask_nodes(control, encode(&Query::Workloads), TIMEOUT, own).await;
-            let mut down_nodes = control.queries.dead_nodes();
-            down_nodes.extend(reports.missing.iter().map(|missing| missing.node.clone()));
+            let reports = self.args.monitor.gather(ReadWorkloads, own).await;
+            let down_nodes =
+                Vec::from_iter(reports.missing().into_iter().map(|missing| missing.node));
             let has_problems = reports
                 .answers
                 .iter()

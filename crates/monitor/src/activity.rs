@@ -9,13 +9,13 @@ use support::clock::now_ms;
 
 use crate::api::{Activity, FunctionActivity, NodeActivity, Placement, QueueDepth, ResourceUsage};
 use crate::history::{Counts, round};
-use crate::query::NodeResponses;
+use crate::requests::NodeResponses;
 use crate::{Monitor, Scope};
 
 /// One node's part of the activity.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct NodeReport {
+pub struct NodeReport {
     now: Counts,
     functions: Vec<(FunctionKey, FunctionReport)>,
     dead_letters: usize,
@@ -190,7 +190,7 @@ pub(crate) fn merge(reports: &NodeResponses<NodeReport>, scope: &Scope) -> Activ
             .iter()
             .map(|(key, reports)| merge_function(key, reports))
             .collect(),
-        missing: reports.missing.clone(),
+        missing: reports.missing(),
         ..Activity::default()
     }
 }

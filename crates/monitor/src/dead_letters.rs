@@ -14,7 +14,7 @@ use crate::Monitor;
 use crate::api::{
     DeadLetterFilter, DeadLetterReason, DeadLetterSearch, DeadLettersChanged, MissingNode,
 };
-use crate::query::{NodeResponses, Query};
+use crate::requests::{ChangeDeadLetters, SearchDeadLetters};
 
 mod describe;
 
@@ -54,13 +54,13 @@ impl Monitor {
         if self.shares_dead_letters {
             return own.await;
         }
-        let query = Query::SearchDeadLetters {
+        let request = SearchDeadLetters {
             selection: selection.clone(),
             limit,
         };
-        let parts = self.gather(query, own).await;
+        let parts = self.gather(request, own).await;
         let mut found = DeadLetterSearch {
-            missing: self.missing_or_dead(&parts),
+            missing: parts.missing(),
             ..DeadLetterSearch::default()
         };
         for (_, part) in parts.answers {
@@ -83,13 +83,13 @@ impl Monitor {
         if self.shares_dead_letters {
             return own.await;
         }
-        let query = Query::ChangeDeadLetters {
+        let request = ChangeDeadLetters {
             selection: selection.clone(),
             change,
         };
-        let parts = self.gather(query, own).await;
+        let parts = self.gather(request, own).await;
         let mut sum = DeadLettersChanged {
-            missing: self.missing_or_dead(&parts),
+            missing: parts.missing(),
             ..DeadLettersChanged::default()
         };
         for (_, part) in parts.answers {
@@ -209,22 +209,6 @@ impl Monitor {
                 "not all dead letters were read within {TIME_MAX:?}"
             ))),
         }
-    }
-
-    /// Dead nodes are not asked, but still have their dead letters on disk.
-    fn missing_or_dead<T>(&self, parts: &NodeResponses<T>) -> Vec<MissingNode> {
-        let dead = self
-            .control
-            .view
-            .cluster()
-            .nodes
-            .into_iter()
-            .filter(|node| node.state == "dead");
-        let dead = dead.map(|node| MissingNode {
-            node: node.name,
-            error: "the node is dead".to_owned(),
-        });
-        parts.missing.iter().cloned().chain(dead).collect()
     }
 
     fn failed_here(&self, error: String) -> MissingNode {

@@ -5,7 +5,7 @@ use protocol::Space;
 
 use crate::Monitor;
 use crate::api::{EventStep, EventSteps};
-use crate::query::Query;
+use crate::requests::ReadEventSteps;
 
 /// The maximum number of steps in a response.
 const STEPS_MAX: usize = 300;
@@ -13,13 +13,14 @@ const STEPS_MAX: usize = 300;
 impl Monitor {
     /// The last steps of the events of a space, or of the event with this id.
     pub async fn event_steps(&self, space: &Space, id: Option<&str>) -> EventSteps {
-        let query = Query::EventSteps {
+        let request = ReadEventSteps {
             space: space.clone(),
             id: id.map(str::to_owned),
         };
         let parts = self
-            .gather(query, async { self.event_steps_here(space, id) })
+            .gather(request, async { self.event_steps_here(space, id) })
             .await;
+        let missing = parts.missing();
         let mut steps: Vec<_> = parts
             .answers
             .into_iter()
@@ -28,10 +29,7 @@ impl Monitor {
         // `queued` is added when the queue has confirmed it, which may be after the first attempt began.
         steps.sort_by_key(|step| (step.at_ms, step.state != "queued"));
         steps.drain(..steps.len().saturating_sub(STEPS_MAX));
-        EventSteps {
-            steps,
-            missing: parts.missing,
-        }
+        EventSteps { steps, missing }
     }
 
     pub(crate) fn event_steps_here(&self, space: &Space, id: Option<&str>) -> Vec<EventStep> {

@@ -7,7 +7,7 @@ use actors::calls::{FAILURES_MAX, FailedCall, FunctionKey, Sample};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{CallFailure, CallHistory, HistoryRange, MissingNode};
-use crate::query::NodeResponses;
+use crate::requests::NodeResponses;
 use crate::{Monitor, Scope};
 
 mod counts;
@@ -46,7 +46,7 @@ struct Ring(BTreeMap<u64, Counts>);
 /// One node's part of a history.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct HistoryPart {
+pub struct HistoryPart {
     last_step: u64,
     /// Calls per second, by step.
     steps: BTreeMap<u64, Counts>,
@@ -223,7 +223,7 @@ pub(crate) fn merge(parts: NodeResponses<HistoryPart>, range: HistoryRange) -> C
         sum.to_rates()
     };
     let steps = (first..=last).map(sum).collect();
-    let mut missing = parts.missing;
+    let mut missing = parts.missing();
     for (node, part) in &parts.answers {
         if let Some(error) = part.error.clone() {
             let node = node.clone();

@@ -1,7 +1,7 @@
 //! Reports the cluster's activity, history, logs, calls and dead letters for the console.
 //!
 //! Each node keeps its own data (`monitor.rs`). The node that receives a request queries its peers and merges the
-//! results (`query.rs`). `live.rs` streams reports. HTTP and authorization are left to the gateway.
+//! results (`requests.rs`). `live.rs` streams reports. HTTP and authorization are left to the gateway.
 //!
 //! # Invariants
 //!
@@ -22,8 +22,8 @@ mod logs;
 pub mod matching;
 mod monitor;
 mod oldest_lines;
-pub mod query;
 mod queued;
+pub mod requests;
 mod usage;
 
 pub use cache::TickCache;

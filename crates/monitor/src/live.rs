@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
+use peer_requests::Kind;
+use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::activity::{self, NodeReport};
 use crate::api::HistoryRange;
 use crate::cache::TickCache;
-use crate::query::{NodeResponses, Query, encode};
+use crate::requests::{NodeResponses, ReadActivity, ReadHistory};
 use crate::{Monitor, Scope, history};
 
 /// The maximum number of concurrent streams per node.
@@ -56,7 +58,7 @@ impl Monitor {
         let tick = self.live.tick();
         let gather = async {
             Arc::new(
-                self.gather(Query::Activity, async { self.node_report() })
+                self.gather(ReadActivity, async { self.node_report() })
                     .await,
             )
         };
@@ -78,11 +80,18 @@ impl Monitor {
     /// The [`CallHistory`](crate::api::CallHistory) of a scope.
     pub async fn history(&self, scope: &Scope, range: HistoryRange) -> Bytes {
         let merge = async {
-            let query = Query::History {
+            let kind = if range.is_saved() {
+                Kind::SearchCalls
+            } else {
+                Kind::ReadHistory
+            };
+            let request = ReadHistory {
                 scope: scope.clone(),
                 range,
             };
-            let parts = self.gather(query, self.history_here(scope, range)).await;
+            let peers = self.control.peers.within(kind.timeout()).ask_all(&request);
+            let parts =
+                NodeResponses::gather(&self.control, peers, self.history_here(scope, range)).await;
             encode(&history::merge(parts, range))
         };
         self.live
@@ -122,4 +131,9 @@ impl Monitor {
                 .take_until(tokio::time::sleep(STREAM_LIFETIME)),
         )
     }
+}
+
+fn encode(report: &impl Serialize) -> Bytes {
+    let json = serde_json::to_vec(report).expect("the keys of all maps are text or numbers");
+    json.into()
 }

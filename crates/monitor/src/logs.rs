@@ -4,7 +4,7 @@ use log_store::{Filter, FoundCall, FoundLine, SearchResults};
 
 use crate::Monitor;
 use crate::api::{CallList, MissingNode};
-use crate::query::{NodeResponses, Query};
+use crate::requests::{NodeResponses, SearchCalls, SearchLines};
 
 /// One node's result, or why it has none.
 type Part<T> = Result<SearchResults<T>, String>;
@@ -25,20 +25,18 @@ pub struct Merged<T> {
 impl Monitor {
     /// Finds lines of output.
     pub async fn search_lines(&self, filter: Filter) -> Merged<FoundLine> {
-        let query = Query::Lines(filter.clone());
+        let request = SearchLines(filter.clone());
         let limit = filter.limit;
-        let parts = self.gather(query, self.lines_here(filter)).await;
-        let dead = self.control.queries.dead_nodes();
-        merge(parts, dead, limit, |line| line.at_ms)
+        let parts = self.gather(request, self.lines_here(filter)).await;
+        merge(parts, limit, |line| line.at_ms)
     }
 
     /// Lists calls.
     pub async fn list_calls(&self, filter: Filter) -> CallList {
-        let query = Query::Calls(filter.clone());
+        let request = SearchCalls(filter.clone());
         let limit = filter.limit;
-        let parts = self.gather(query, self.calls_here(filter)).await;
-        let dead = self.control.queries.dead_nodes();
-        let merged = merge(parts, dead, limit, |call| call.started_at_ms);
+        let parts = self.gather(request, self.calls_here(filter)).await;
+        let merged = merge(parts, limit, |call| call.started_at_ms);
         CallList {
             calls: merged.records.into_iter().rev().collect(),
             truncated: merged.is_truncated,
@@ -58,19 +56,14 @@ impl Monitor {
     }
 }
 
-fn merge<T>(
-    parts: NodeResponses<Part<T>>,
-    dead_nodes: Vec<String>,
-    limit: usize,
-    time: impl Fn(&T) -> u64,
-) -> Merged<T> {
+fn merge<T>(parts: NodeResponses<Part<T>>, limit: usize, time: impl Fn(&T) -> u64) -> Merged<T> {
     let mut merged = Merged {
         records: Vec::new(),
         is_truncated: false,
         dropped: 0,
-        missing_nodes: dead_nodes,
+        missing_nodes: parts.down.into_iter().map(|down| down.node).collect(),
     };
-    let mut failed = parts.missing;
+    let mut failed = parts.unheard;
     // Results before this time are incomplete, because a node truncated its list.
     let mut whole_since_ms = 0;
     for (node, part) in parts.answers {
@@ -120,18 +113,20 @@ mod tests {
 
     #[test]
     fn merged_result_has_no_gap_and_names_incomplete_nodes() {
+        let missing = |node: &str| MissingNode {
+            node: node.to_owned(),
+            error: String::new(),
+        };
         let parts = NodeResponses {
             answers: vec![
                 ("n1".to_owned(), Ok(found(&[5, 7], true, false))),
                 ("n2".to_owned(), Ok(found(&[1, 6], false, true))),
                 ("n3".to_owned(), Err("busy".to_owned())),
             ],
-            missing: vec![MissingNode {
-                node: "n4".to_owned(),
-                error: "an earlier version".to_owned(),
-            }],
+            unheard: vec![missing("n4")],
+            down: vec![missing("n5")],
         };
-        let merged = merge(parts, vec!["n5".to_owned()], 9, |time| *time);
+        let merged = merge(parts, 9, |time| *time);
         assert_eq!(merged.records, [5, 6, 7]);
         assert_eq!((merged.is_truncated, merged.dropped), (true, 2));
         assert_eq!(merged.missing_nodes, ["n2", "n3", "n4", "n5"]);

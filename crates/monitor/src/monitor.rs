@@ -89,8 +89,7 @@ impl Monitor {
             sampled: Mutex::default(),
             usage: Mutex::default(),
         });
-        let handler = Arc::downgrade(&monitor);
-        monitor.control.queries.add_handler(handler);
+        monitor.add_handlers();
         monitor
     }
 

@@ -4,7 +4,7 @@ use log_store::{Filter, FoundLine, SearchResults};
 
 use crate::Monitor;
 use crate::api::MissingNode;
-use crate::query::{NodeResponses, Query};
+use crate::requests::{NodeResponses, SearchOldestLines};
 
 /// The oldest lines that match a filter, without gaps.
 #[derive(Debug)]
@@ -22,10 +22,10 @@ impl Monitor {
     /// Fails if a node's results are incomplete, because a reader that continued from the last line would skip the
     /// missing lines.
     pub async fn oldest_lines(&self, filter: Filter) -> Result<OldestLines, MissingNode> {
-        let query = Query::OldestLines(filter.clone());
+        let request = SearchOldestLines(filter.clone());
         let limit = filter.limit;
         merge(
-            self.gather(query, self.oldest_lines_here(filter)).await,
+            self.gather(request, self.oldest_lines_here(filter)).await,
             limit,
         )
     }
@@ -43,7 +43,8 @@ fn merge(
     parts: NodeResponses<Result<SearchResults<FoundLine>, String>>,
     limit: usize,
 ) -> Result<OldestLines, MissingNode> {
-    if let Some(missing) = parts.missing.into_iter().next() {
+    // A dead node may never return, so it must not block the reader.
+    if let Some(missing) = parts.unheard.into_iter().next() {
         return Err(missing);
     }
     // Each line, and whether its node truncated the results after it.
@@ -100,12 +101,8 @@ mod tests {
 
     #[test]
     fn oldest_lines_end_where_a_node_has_left_out_some() {
-        let parts = |answers| NodeResponses {
-            answers,
-            missing: Vec::new(),
-        };
         let answers = vec![part("b", &[1, 5, 6], false), part("a", &[1, 5], true)];
-        let merged = merge(parts(answers), 9).unwrap();
+        let merged = merge(answers.into(), 9).unwrap();
         let texts: Vec<_> = merged.lines.iter().map(|line| line.text.as_str()).collect();
         assert_eq!(texts, ["a@1", "b@1", "a@5"]);
         assert!(merged.is_truncated);
@@ -113,6 +110,6 @@ mod tests {
             part("a", &[1], false),
             ("b".to_owned(), Err("busy".to_owned())),
         ];
-        assert_eq!(merge(parts(answers), 9).unwrap_err().node, "b");
+        assert_eq!(merge(answers.into(), 9).unwrap_err().node, "b");
     }
 }

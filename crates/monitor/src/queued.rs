@@ -6,7 +6,7 @@ use protocol::{FunctionId, Space};
 use queue::Queue;
 
 use crate::Monitor;
-use crate::query::Query;
+use crate::requests::CountQueued;
 
 /// The waiting and running deliveries of each function that has any.
 pub type QueuedCounts = BTreeMap<FunctionId, usize>;
@@ -14,23 +14,21 @@ pub type QueuedCounts = BTreeMap<FunctionId, usize>;
 impl Monitor {
     /// Counts the current deliveries of a space. Also returns the names of the nodes whose deliveries are unknown.
     pub async fn count_queued(&self, space: &Space) -> (QueuedCounts, Vec<String>) {
-        let query = Query::Queued(space.clone());
         let own = async { count_queued_in(self.emitter.queue(), space) };
-        let responses = self.gather(query, own).await;
+        let responses = self.gather(CountQueued(space.clone()), own).await;
         let mut counts = QueuedCounts::new();
         for (id, count) in responses.answers.into_iter().flat_map(|(_, counts)| counts) {
             *counts.entry(id).or_default() += count;
         }
-        let mut unknown: Vec<_> = responses
-            .missing
-            .into_iter()
-            .map(|missing| missing.node)
-            .collect();
+        let mut unknown = responses.unheard;
         // With a shared queue, the other nodes take over the deliveries of a dead one.
         if !self.shares_dead_letters {
-            unknown.extend(self.control.queries.dead_nodes());
+            unknown.extend(responses.down);
         }
-        (counts, unknown)
+        (
+            counts,
+            unknown.into_iter().map(|missing| missing.node).collect(),
+        )
     }
 }
 

@@ -26,13 +26,7 @@ fn merged(nodes: &[History], scope: &Scope) -> CallHistory {
     let answers = nodes
         .iter()
         .map(|node| (String::new(), node.part(scope, HistoryRange::Hour)));
-    merge(
-        NodeResponses {
-            answers: answers.collect(),
-            missing: Vec::new(),
-        },
-        HistoryRange::Hour,
-    )
+    merge(Vec::from_iter(answers).into(), HistoryRange::Hour)
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// Asks a node to have instances of a record ready before calls are routed to it. The instances stay for as long as the request
 /// is repeated, and a little longer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct StandbyRequest {
+pub struct StandbyRequest {
     /// The same for all requests of one change.
     pub(crate) change: u64,
     /// The record, which may not be stored yet.
@@ -34,7 +34,7 @@ pub(crate) enum Urgency {
 
 /// A node's response to a [`StandbyRequest`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct StandbyReport {
+pub struct StandbyReport {
     /// The instances of the replaced pools that are in use on the node.
     pub(crate) old: u32,
     /// The instances of the new record that are ready on the node.

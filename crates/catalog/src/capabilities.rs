@@ -130,8 +130,8 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     /// Tells this node's runtime that the cluster now has the tags of an import.
     async fn release_tags(&self, _names: Vec<String>) {}
 
-    /// Asks the nodes for their disks.
-    async fn volume_nodes(&self) -> Vec<VolumeNode> {
+    /// Asks the live nodes for their disks. A node that does not respond yields its name.
+    async fn volume_nodes(&self) -> Vec<Result<VolumeNode, String>> {
         Vec::new()
     }
 
@@ -141,6 +141,7 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
     }
 
     /// Names a live node whose containers lack isolation, and what they lack, unless its operator has accepted that.
+    /// A node that does not respond may lack it too.
     async fn missing_isolation(&self) -> Option<String> {
         None
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use actors::control::SignUpExposure;
 use actors::output::Output;
 use actors::replacement::Replacements;
 use actors::view::Readiness;
@@ -34,8 +35,8 @@ pub trait Node: background::Node {
     /// The cluster as this node sees it.
     fn cluster(&self) -> api::Cluster;
 
-    /// The names of the nodes that allow sign-up on a non-loopback address.
-    async fn nodes_exposing_sign_up(&self) -> Vec<String>;
+    /// The nodes that allow sign-up on a non-loopback address.
+    async fn sign_up_exposure(&self) -> SignUpExposure;
 
     /// The node's actors.
     async fn actors(&self) -> api::Actors;
@@ -103,8 +104,8 @@ impl Node for actors::Control {
         self.view.cluster()
     }
 
-    async fn nodes_exposing_sign_up(&self) -> Vec<String> {
-        self.queries.nodes_exposing_sign_up(&self.node_name).await
+    async fn sign_up_exposure(&self) -> SignUpExposure {
+        Self::sign_up_exposure(self).await
     }
 
     async fn actors(&self) -> api::Actors {

@@ -40,7 +40,7 @@ function* findProblems(space, { data, error }) {
   const url = pageUrl(space, ['spaces']);
   if (error) yield { level: 'warning', text: 'Privileges were not checked', detail: error.message, url };
   if (!data) return;
-  const { openSignUp, records, uncheckedImages } = data;
+  const { openSignUp, records, uncheckedImages, uncheckedNodes = [] } = data;
   if (openSignUp.length > 0) {
     yield {
       level: 'warning',
@@ -53,6 +53,9 @@ function* findProblems(space, { data, error }) {
   if (records.length > RECORDS_MAX) {
     const text = `${formatCount(records.length - RECORDS_MAX, 'more record')} would be rejected`;
     yield { level: 'warning', text, detail: 'GET /v1/cluster/attention lists all', url };
+  }
+  if (uncheckedNodes.length > 0) {
+    yield { level: 'warning', text: 'Sign-up was not checked on all nodes', detail: uncheckedNodes.join(', '), url };
   }
   if (uncheckedImages > 0) {
     yield { level: 'warning', text: `${formatCount(uncheckedImages, 'image')} could not be checked yet`, url };

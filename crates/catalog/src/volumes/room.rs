@@ -35,13 +35,19 @@ pub(super) fn declared_sizes<'a>(functions: &[&'a Function]) -> BTreeMap<&'a Vol
 /// The disks of the reachable nodes, and the records that name disks.
 pub(super) struct DiskInventory {
     nodes: Vec<VolumeNode>,
+    /// The names of the live nodes that did not report their disks.
+    unheard: Vec<String>,
     records: BTreeMap<DiskId, Volume>,
     avoided: Vec<NodeId>,
 }
 
 impl DiskInventory {
     /// `stored` overrides the registry's records, which may be stale.
-    pub(super) fn new(nodes: Vec<VolumeNode>, registry: &Registry, stored: &[Volume]) -> Self {
+    pub(super) fn new(
+        reports: Vec<Result<VolumeNode, String>>,
+        registry: &Registry,
+        stored: &[Volume],
+    ) -> Self {
         let known = registry
             .table::<Volume>()
             .iter()
@@ -50,8 +56,12 @@ impl DiskInventory {
             .chain(stored)
             .map(|volume| (volume.disk.clone(), volume.clone()))
             .collect();
+        let unheard = reports
+            .iter()
+            .filter_map(|report| report.as_ref().err().cloned());
         Self {
-            nodes,
+            unheard: unheard.collect(),
+            nodes: reports.into_iter().flatten().collect(),
             records,
             avoided: Vec::new(),
         }
@@ -167,6 +177,11 @@ impl DiskInventory {
 
     /// After the store was restored, a node can have a volume that has no record yet.
     fn require_no_data(&self, function: &Function, name: &str) -> Result<(), String> {
+        if let Some(node) = self.unheard.first() {
+            return Err(format!(
+                "volumes.{name} cannot be created now, because node {node} did not report whether it already stores its data: try again, and see `hearth doctor`"
+            ));
+        }
         let is_unlisted = |volume: &Volume| {
             volume.space == function.space
                 && volume.name.as_str() == name
@@ -225,7 +240,11 @@ mod tests {
             .filter(|volume| volume.name.as_str() == "data")
             .cloned()
             .collect();
-        let inventory = DiskInventory::new(nodes.to_vec(), &Registry::default(), stored);
+        let inventory = DiskInventory::new(
+            nodes.iter().cloned().map(Ok).collect(),
+            &Registry::default(),
+            stored,
+        );
         inventory
             .place(&[&function(size_mb)], &own, |_| size_mb)
             .map(|(_, name)| name)
@@ -245,7 +264,7 @@ mod tests {
 
     #[test]
     fn node_without_enough_memory_is_the_last_choice() {
-        let nodes = vec![node("a", 900, &[]), node("b", 200, &[])];
+        let nodes = vec![Ok(node("a", 900, &[])), Ok(node("b", 200, &[]))];
         let inventory = DiskInventory::new(nodes, &Registry::default(), &[])
             .avoiding(vec!["a".parse().unwrap()]);
         for (size_mb, expected) in [(64, "b"), (220, "a")] {
@@ -291,6 +310,19 @@ mod tests {
         second.function_id = "other".parse().ok();
         let group = [first, second];
         assert!(fits(&group, 34) && !fits(&group, 35));
+    }
+
+    #[test]
+    fn unheard_node_delays_only_new_volumes() {
+        let data = volume("data", true);
+        let place = |stored: &[Volume]| {
+            let reports = vec![Ok(node("a", 900, stored)), Err("b".to_owned())];
+            let inventory = DiskInventory::new(reports, &Registry::default(), stored);
+            inventory.place(&[&function(110)], stored, |_| 110)
+        };
+        let error = place(&[]).unwrap_err();
+        assert!(error.contains("node b did not report"), "{error}");
+        assert_eq!(place(&data).unwrap().1, "a");
     }
 
     #[test]

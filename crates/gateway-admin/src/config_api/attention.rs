@@ -18,6 +18,8 @@ use super::JsonLine;
 pub(super) struct Attention {
     /// The nodes on which anyone can sign up from another machine.
     open_sign_up: Vec<String>,
+    /// The nodes that are down or did not respond, so that sign-up may be open on them too.
+    unchecked_nodes: Vec<String>,
     /// Stored records that a member could not store today. They keep working.
     records: Vec<AttentionRecord>,
     /// The number of images whose lookup failed or timed out. A later request retries them.
@@ -96,13 +98,14 @@ pub(super) async fn list(
 ) -> Result<JsonLine<Attention>, Error> {
     let accounts = shared.accounts();
     let member_spaces = accounts.map(Accounts::member_spaces).unwrap_or_default();
-    let (audit, open_sign_up) = tokio::join!(
+    let (audit, sign_up) = tokio::join!(
         shared.catalog().audit(&member_spaces),
-        shared.node.nodes_exposing_sign_up(),
+        shared.node.sign_up_exposure(),
     );
     let audit = audit?;
     Ok(JsonLine(Attention {
-        open_sign_up,
+        open_sign_up: sign_up.open,
+        unchecked_nodes: sign_up.unchecked,
         records: audit.findings.into_iter().map(Into::into).collect(),
         unchecked_images: audit.unchecked_images,
     }))

@@ -257,8 +257,8 @@ impl Node for ScriptedNode {
         }
     }
 
-    async fn nodes_exposing_sign_up(&self) -> Vec<String> {
-        Vec::new()
+    async fn sign_up_exposure(&self) -> actors::control::SignUpExposure {
+        Default::default()
     }
 
     async fn actors(&self) -> api::Actors {

@@ -14,7 +14,7 @@ while [ $# -gt 0 ]; do
   esac
   shift
 done
-# In a shared directory, rustdoc would write the search index of all crates again for each one.
-pages=$(mktemp -d)
-trap 'rm -rf "$pages"' EXIT
-rustdoc "${kept[@]}" --document-private-items --deny warnings --out-dir "$pages"
+out=$(mktemp -d)
+trap 'rm -rf "$out"' EXIT
+# Emitting only the list of dependencies runs every lint, but renders no page.
+rustdoc "${kept[@]}" --document-private-items --deny warnings --emit dep-info --out-dir "$out"

@@ -11,6 +11,7 @@ mod exported;
 mod unknown;
 
 pub use exported::read_exported;
+pub(crate) use unknown::{UNKNOWN_FIELDS_MAX, check_unknown_count};
 pub use unknown::{UnknownField, reject_mistakes};
 
 /// A JSON value to deserialize into a record. JSON has one kind of number, so integer fields accept `4000.0` as 4000. Fields that

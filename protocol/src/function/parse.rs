@@ -17,7 +17,7 @@ use super::{
     TOKEN_VARIABLE, TYPES, Text, URL_VARIABLE,
 };
 use crate::id::{FunctionId, InvalidId, Space};
-use crate::json::{self, LenientJson, UnknownField};
+use crate::json::{self, LenientJson, UNKNOWN_FIELDS_MAX, UnknownField, check_unknown_count};
 use crate::origin::redact_quoted_urls;
 use crate::quota::check_calls;
 use crate::secret;
@@ -119,6 +119,7 @@ impl Function {
             Some(name) => name,
         };
         let provider = read_provider(type_name, sent.provider.as_ref(), &mut unknown)?;
+        check_unknown_count(&unknown).map_err(Invalid)?;
         let is_strict = !ORIGINAL_TYPES.contains(&type_name);
         let is_rejected = |field: &&UnknownField| {
             // Event Gateway's records have no other sections than the provider.
@@ -612,6 +613,9 @@ fn read<T: DeserializeOwned>(
     let mut track = serde_path_to_error::Track::new();
     let tracked = serde_path_to_error::Deserializer::new(LenientJson(value), &mut track);
     let result = serde_ignored::deserialize(tracked, |path| {
+        if unknown.len() > UNKNOWN_FIELDS_MAX {
+            return;
+        }
         let path = path.to_string().replace("?.", "");
         let mut field = UnknownField::within::<T>(&path);
         field.path = join(&field.path);

@@ -16,6 +16,9 @@ const OWN_NAMES: &str = "affinity alerting aliases allowedHeaders allowedMethods
     portVariable process public redirects release releaseEntrypoint routes sandbox scaling schedules \
     secretFiles secrets temporary timeout timeoutMs timeoutScope trial volumes workdir worker";
 
+/// The most unknown fields that a request may have. Each costs a search for a suggestion.
+pub(crate) const UNKNOWN_FIELDS_MAX: usize = 1_000;
+
 /// A field that a request's type does not have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownField {
@@ -46,12 +49,14 @@ impl UnknownField {
         Self::new(path, fields_at::<T>(&parents))
     }
 
-    /// Lists the unknown fields of an object that is read as a `T`. `prefix` precedes their names, such as `cors.`.
+    /// Lists the unknown fields of an object that is read as a `T`. `prefix` precedes their names, such as `cors.`. The list
+    /// ends once it is too long for [`reject_mistakes`].
     pub fn all<T: DeserializeOwned>(sent: &Value, prefix: &str) -> Vec<Self> {
         let known = fields::<T>();
         let names = sent.as_object().into_iter().flat_map(|sent| sent.keys());
         names
             .filter(|name| !known.contains(&name.as_str()))
+            .take(UNKNOWN_FIELDS_MAX + 1)
             .map(|name| Self::new(&format!("{prefix}{name}"), known))
             .collect()
     }
@@ -90,10 +95,21 @@ impl fmt::Display for UnknownField {
 /// Checks the unknown fields of a request to another product's API.
 ///
 /// # Errors
-/// Names the first field that is a mistake.
+/// Names the first field that is a mistake. Also fails if there are too many fields.
 pub fn reject_mistakes(unknown: &[UnknownField]) -> Result<(), String> {
+    check_unknown_count(unknown)?;
     let mistake = unknown.iter().find(|field| field.is_mistake());
     mistake.map_or(Ok(()), |field| Err(field.rejection()))
+}
+
+/// Rejects a list of unknown fields that may be incomplete.
+pub(crate) fn check_unknown_count(unknown: &[UnknownField]) -> Result<(), String> {
+    match unknown.get(UNKNOWN_FIELDS_MAX) {
+        None => Ok(()),
+        Some(field) => Err(format!(
+            "too many unknown fields, such as {field}, expected at most {UNKNOWN_FIELDS_MAX}"
+        )),
+    }
 }
 
 fn last_segment(path: &str) -> &str {
@@ -156,6 +172,22 @@ mod tests {
                 (is_mistake, nearest),
                 "{name}"
             );
+        }
+    }
+
+    #[test]
+    fn flood_of_unknown_fields_is_rejected_without_examining_all() {
+        let names = (0..5_000).map(|number| (format!("x{number}"), Value::Null));
+        let mut record = Value::Object(names.collect());
+        let unknown = UnknownField::all::<CorsRecord>(&record, "");
+        assert_eq!(unknown.len(), UNKNOWN_FIELDS_MAX + 1);
+        let of_cors = reject_mistakes(&unknown).unwrap_err();
+        record["type"] = "http".into();
+        record["provider"] = serde_json::json!({"url": "http://a.example/"});
+        let body = record.to_string();
+        let of_function = crate::Function::parse("default", Some("f"), body.as_bytes());
+        for message in [of_cors, of_function.unwrap_err().to_string()] {
+            assert!(message.contains("expected at most 1000"), "{message}");
         }
     }
 

@@ -33,92 +33,68 @@ const CALLS: &str = "calls";
 const SCHEDULES: &str = "schedules";
 pub(crate) const WORKLOADS: &str = "workloads";
 
-/// The checks that each node runs by itself.
-pub(crate) const NODE_CHECKS: &[&str] = CHECKS.split_at(CHECKS.len() - 4).0;
+/// The checks that each node runs by itself, and their rules.
+const NODE_RULES: &[(&str, Rule)] = &[
+    ("backup", store::backup),
+    ("certificates", machine::certificates),
+    ("client_tls", machine::client_tls),
+    ("clock", peers::clock),
+    ("cluster_secret", store::cluster_secret),
+    ("containers", containers::probe),
+    ("delayed_executions", executions::delayed),
+    ("disk", machine::disk),
+    ("domain_certificates", domains::certificates),
+    ("domains", domains::serving),
+    ("drains", peers::drains),
+    ("etcd_members", store::etcd_members),
+    ("etcd_quota", store::etcd_quota),
+    ("etcd_tls", store::etcd_tls),
+    ("failed_jobs", executions::failed_jobs),
+    ("firewall", machine::firewall),
+    ("groups", executions::groups),
+    ("idempotency_keys", executions::idempotency_keys),
+    ("maintenance", maintenance::tasks),
+    ("memory", machine::memory),
+    ("nodes", peers::nodes),
+    ("paused_functions", functions::paused),
+    ("ports", peers::ports),
+    ("queue", queue::limits),
+    ("records", maintenance::records),
+    ("settings", peers::settings),
+    ("sign_up", machine::sign_up),
+    ("user_namespaces", functions::user_namespaces),
+    ("versions", peers::versions),
+    ("workflow_archives", workflows::archives),
+    ("workflow_quota", workflows::quota),
+];
+
 /// The checks that need the facts of all nodes together. Their rules are [`apply_to_results`] and [`workload`].
-pub(crate) const CLUSTER_CHECKS: &[&str] = CHECKS.split_at(NODE_CHECKS.len()).1;
+pub(crate) const CLUSTER_CHECKS: &[&str] = &[BACKGROUND_WORK, CALLS, SCHEDULES, WORKLOADS];
+
+/// The names of the checks in [`NODE_RULES`].
+pub(crate) const NODE_CHECKS: &[&str] = CHECKS.split_at(NODE_RULES.len()).0;
+
+/// The names of all checks.
+pub const CHECKS: &[&str] = &{
+    let mut names = [""; NODE_RULES.len() + CLUSTER_CHECKS.len()];
+    let mut index = 0;
+    while index < names.len() {
+        names[index] = match index.checked_sub(NODE_RULES.len()) {
+            None => NODE_RULES[index].0,
+            Some(index) => CLUSTER_CHECKS[index],
+        };
+        index += 1;
+    }
+    names
+};
 
 /// The maximum number of functions or schedules that a check reports per space, so that one space cannot hide the failures
 /// of another.
 const LISTED_PER_SPACE_MAX: usize = 20;
 
-/// The names of all checks.
-pub const CHECKS: &[&str] = &[
-    "backup",
-    "certificates",
-    "client_tls",
-    "clock",
-    "cluster_secret",
-    "containers",
-    "delayed_executions",
-    "disk",
-    "domain_certificates",
-    "domains",
-    "drains",
-    "etcd_members",
-    "etcd_quota",
-    "etcd_tls",
-    "failed_jobs",
-    "firewall",
-    "groups",
-    "idempotency_keys",
-    "maintenance",
-    "memory",
-    "nodes",
-    "paused_functions",
-    "ports",
-    "queue",
-    "records",
-    "settings",
-    "sign_up",
-    "user_namespaces",
-    "versions",
-    "workflow_archives",
-    "workflow_quota",
-    BACKGROUND_WORK,
-    CALLS,
-    SCHEDULES,
-    WORKLOADS,
-];
-
 /// The problems that a rule found; `None` if the check does not apply, or lacks its facts.
 type Outcome = Option<Vec<Problem>>;
 type Rule = fn(&Facts<'_>) -> Outcome;
-
-/// The rule of each of [`NODE_CHECKS`].
-const RULES: [Rule; NODE_CHECKS.len()] = [
-    store::backup,
-    machine::certificates,
-    machine::client_tls,
-    peers::clock,
-    store::cluster_secret,
-    containers::probe,
-    executions::delayed,
-    machine::disk,
-    domains::certificates,
-    domains::serving,
-    peers::drains,
-    store::etcd_members,
-    store::etcd_quota,
-    store::etcd_tls,
-    executions::failed_jobs,
-    machine::firewall,
-    executions::groups,
-    executions::idempotency_keys,
-    maintenance::tasks,
-    machine::memory,
-    peers::nodes,
-    functions::paused,
-    peers::ports,
-    queue::limits,
-    maintenance::records,
-    peers::settings,
-    machine::sign_up,
-    functions::user_namespaces,
-    peers::versions,
-    workflows::archives,
-    workflows::quota,
-];
 
 /// The end of the year 9999, the latest time that can be formatted.
 const TIME_MS_MAX: u64 = 253_402_300_799_000;
@@ -137,7 +113,7 @@ struct Problem {
 
 pub(crate) fn apply(facts: &Facts<'_>) -> Findings {
     let mut report = Findings::default();
-    for (&check, rule) in NODE_CHECKS.iter().zip(RULES) {
+    for &(check, rule) in NODE_RULES {
         let Some(problems) = rule(facts) else {
             continue;
         };

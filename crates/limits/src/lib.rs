@@ -2,6 +2,8 @@
 //! and periodically reconciles it with the config store, which is called a *settlement*. This crate does not depend on
 //! HTTP or accounts.
 //!
+//! A [`FairBudget`] divides a resource of one node among functions, and needs no store.
+//!
 //! # Invariants
 //!
 //! - Together, nodes admit at most a rate's burst, the tokens added since, and a credit that is repaid before more is
@@ -15,6 +17,7 @@
 mod bucket;
 mod concurrency;
 mod error;
+mod fair_budget;
 mod local_tokens;
 mod rate;
 mod record;
@@ -24,6 +27,7 @@ mod table;
 
 pub use bucket::Rate;
 pub use concurrency::{ExternalUsage, Permit};
+pub use fair_budget::{FairBudget, Holder, Share, Shortage};
 pub use rate::RateLimitStatus;
 pub use subject::{LimitExceeded, LimitKind, Subject};
 pub use table::{Args, Limits};

@@ -1,5 +1,6 @@
 //! The `http` contract: an invocation is a `POST /` to the instance's address.
 
+mod abandoned;
 mod duplex;
 mod stream;
 
@@ -16,10 +17,12 @@ use protocol::{Function, Invocation, Reply};
 use providers::headers::{EventHeaders, call_failure, timeout_error};
 use providers::output::RunningInvocations;
 use providers::{AnswerLimits, Error, Invoke};
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
+use self::abandoned::AbandonedCalls;
 use self::stream::Streaming;
 use crate::InstanceExit;
 
@@ -43,6 +46,7 @@ struct Shared {
     concurrency: u32,
     limits: AnswerLimits,
     running: Arc<RunningInvocations>,
+    abandoned: Arc<AbandonedCalls>,
     /// The running invocations that wait for a connection.
     connecting: TaskTracker,
     /// Counts the connections that were opened.
@@ -85,6 +89,7 @@ impl HttpInstance {
             concurrency,
             limits,
             running,
+            abandoned: AbandonedCalls::new(concurrency),
             connecting: TaskTracker::new(),
             opened: AtomicU64::new(0),
             end,
@@ -208,6 +213,18 @@ impl Invoke for HttpInstance {
         self.shared.pool.clear();
     }
 
+    fn abandoned_calls(&self) -> u32 {
+        self.shared.abandoned.count()
+    }
+
+    fn close_abandoned_calls(&self) {
+        self.shared.abandoned.close();
+    }
+
+    fn on_slot_freed(&self, notify: Box<dyn Fn() + Send + Sync>) {
+        self.shared.abandoned.on_slot_freed(notify);
+    }
+
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
         let shared = &self.shared;
         if let Some(stream) = invocation.request_stream() {
@@ -229,9 +246,19 @@ impl Invoke for HttpInstance {
         };
         let head = |request: &mut Vec<u8>| shared.write_head(request, invocation, bounds);
         let connect = || shared.connecting.track_future(shared.connect());
-        let exchange = shared
-            .pool
-            .request(connect, head, Content::of(invocation), options, bounds);
+        let on_abandoned = |mut socket: TcpStream| {
+            let response = async move { drop(socket.read_u8().await) };
+            shared.abandoned.add(response, bounds.until);
+        };
+        let content = Content::of(invocation);
+        let exchange = (shared.pool).request_or_hand_over(
+            connect,
+            head,
+            content,
+            options,
+            bounds,
+            on_abandoned,
+        );
         let ExchangeOutcome {
             answer,
             connection,

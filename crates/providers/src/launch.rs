@@ -414,7 +414,8 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// Returns the error that the invocation failed with.
     ///
     /// # Cancel safety
-    /// Dropping the future or a streaming body closes the connection. The instance may continue to process the call.
+    /// Dropping a streaming body closes the connection. After the future is dropped, the instance may continue to process the
+    /// call: see [`Invoke::abandoned_calls`].
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error>;
 
     /// Returns whether the instance is known to accept more calls after a truncated or invalid response.
@@ -437,7 +438,17 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
         0
     }
 
-    /// Registers a callback for when such a call finishes after more than [`FINISH_GRACE`], which frees a slot.
+    /// Counts the calls whose futures were dropped, and which the instance may still be running. They occupy slots, but are
+    /// no reason to keep the instance.
+    fn abandoned_calls(&self) -> u32 {
+        0
+    }
+
+    /// Closes the connections of current and future abandoned calls, because the instance gets no more calls.
+    fn close_abandoned_calls(&self) {}
+
+    /// Registers a callback for when a slot becomes free, because an abandoned call has ended, or an unfinished one after
+    /// more than [`FINISH_GRACE`].
     fn on_slot_freed(&self, _notify: Box<dyn Fn() + Send + Sync>) {}
 
     /// Waits until the instance can accept a call immediately, so that a job does not start too early.

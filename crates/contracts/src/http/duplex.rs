@@ -37,6 +37,27 @@ struct Exchange {
     run: Option<OwnedRun>,
 }
 
+/// A call that waits for its response. If it is dropped after the whole upload was sent, it counts as abandoned.
+struct Unanswered(Option<Exchange>);
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        let Some(Exchange {
+            shared,
+            mut duplex,
+            timeout,
+            ..
+        }) = self.0.take()
+        else {
+            return;
+        };
+        if let SendState::Ended(at) = duplex.progress().state() {
+            let response = async move { drop(duplex.read().await) };
+            shared.abandoned.add(response, at + timeout);
+        }
+    }
+}
+
 pub(super) async fn invoke(
     shared: &Arc<Shared>,
     function: &Function,
@@ -55,7 +76,14 @@ pub(super) async fn invoke(
     } else {
         exchange.send(stream)?;
     }
-    let answer = exchange.read_head(&mut parser).await?;
+    let answer = if stream.is_websocket() {
+        exchange.read_head(&mut parser).await?
+    } else {
+        let mut unanswered = Unanswered(None);
+        let answer = unanswered.0.insert(exchange).read_head(&mut parser).await;
+        exchange = unanswered.0.take().expect("it was inserted above");
+        answer?
+    };
     if let Some(time) = unlimited_stream_time(function, invocation) {
         exchange.timeout = time;
     }

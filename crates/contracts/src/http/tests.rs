@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use super::*;
 
+mod abandoned;
 mod busy;
 mod kept;
 
@@ -294,22 +295,6 @@ async fn a_slow_function_times_out_and_its_connection_is_closed() {
         "the function ran longer than its limit of 50 ms (limits.timeoutMs) and was stopped"
     );
     wait_until_closed(&closed).await;
-}
-
-#[tokio::test]
-async fn a_dropped_call_closes_its_connection() {
-    let (address, closed) = scripted(b"", false).await;
-    let instance = instance(address);
-    let function = function(5_000);
-    let invocation = invocation("x");
-    let call = instance.invoke(&function, &invocation);
-    assert!(
-        tokio::time::timeout(Duration::from_millis(50), call)
-            .await
-            .is_err()
-    );
-    wait_until_closed(&closed).await;
-    assert_eq!(instance.shared.pool.idle_count(), 0);
 }
 
 #[tokio::test]

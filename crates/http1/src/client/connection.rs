@@ -29,7 +29,9 @@ pub struct Connection {
     idle_until: Option<Instant>,
     /// When its last request began.
     used_at: Option<Instant>,
-    /// Whether a byte has arrived since then.
+    /// Whether that request was sent completely.
+    is_sent: bool,
+    /// Whether a byte has arrived since it began.
     has_received: bool,
     /// The length of its last payload.
     pub(super) payload_len: usize,
@@ -78,6 +80,7 @@ impl Connection {
             kept_until: None,
             idle_until: None,
             used_at: None,
+            is_sent: false,
             has_received: false,
             payload_len: 0,
             timer: Timer::default(),
@@ -111,12 +114,18 @@ impl Connection {
     /// Notes that a request begins.
     pub(super) fn note_request(&mut self, now: Instant) {
         self.used_at = Some(now);
+        self.is_sent = false;
         self.has_received = false;
     }
 
     /// Whether the other side has begun to answer the last request.
     pub(super) fn has_received(&self) -> bool {
         self.has_received
+    }
+
+    /// Whether the other side has the whole request, and has not begun to respond.
+    pub(super) fn awaits_response(&self) -> bool {
+        self.is_sent && !self.has_received
     }
 
     /// Sends a TCP ACK immediately. With Nagle's algorithm, a server that writes its response in pieces waits for the
@@ -167,6 +176,7 @@ impl Connection {
                 Progress::Refused => break,
             }
         }
+        self.is_sent = sent == request_len;
         let answer = self.receive(&mut parser).await?;
         let is_kept = allows_reuse(&answer, whole_payload) && sent == request_len;
         let is_reusable = is_kept && (answer.rest.is_some() || self.is_reusable(answer.kept_for));

@@ -90,6 +90,22 @@ pub struct ExchangeOutcome {
     pub is_reusable: bool,
 }
 
+/// The connection of a running request. If the request is dropped while the server works on it, the socket is handed over.
+struct InUse<'a, F: Fn(TcpStream)> {
+    connection: Option<Box<Connection>>,
+    on_abandoned: &'a F,
+}
+
+impl<F: Fn(TcpStream)> Drop for InUse<'_, F> {
+    fn drop(&mut self) {
+        if let Some(connection) = self.connection.take()
+            && connection.awaits_response()
+        {
+            (self.on_abandoned)(connection.into_stream());
+        }
+    }
+}
+
 impl Pool {
     /// Creates a pool of up to `len_max` connections; `open` is one that is open already.
     pub fn new(len_max: usize, idle_timeout: Option<Duration>, open: Option<TcpStream>) -> Self {
@@ -112,13 +128,29 @@ impl Pool {
     ///
     /// # Cancel safety
     /// Dropping it closes the connection.
-    pub async fn request<C: Future<Output = io::Result<TcpStream>>>(
+    pub fn request<C: Future<Output = io::Result<TcpStream>>>(
         &self,
         connect: impl Fn() -> C,
         head: impl Fn(&mut Vec<u8>),
         content: Content<'_>,
         options: AnswerOptions,
         bounds: RequestTimeouts,
+    ) -> impl Future<Output = Result<ExchangeOutcome, Error>> {
+        self.request_or_hand_over(connect, head, content, options, bounds, drop::<TcpStream>)
+    }
+
+    /// Like [`Pool::request`].
+    ///
+    /// # Cancel safety
+    /// If it is dropped after the request was sent and before the response has begun, `on_abandoned` gets the socket.
+    pub async fn request_or_hand_over<C: Future<Output = io::Result<TcpStream>>>(
+        &self,
+        connect: impl Fn() -> C,
+        head: impl Fn(&mut Vec<u8>),
+        content: Content<'_>,
+        options: AnswerOptions,
+        bounds: RequestTimeouts,
+        on_abandoned: impl Fn(TcpStream),
     ) -> Result<ExchangeOutcome, Error> {
         join_batch().await;
         // The error of the first try, once the request is repeated.
@@ -139,10 +171,16 @@ impl Pool {
             let follows_large = connection.payload_len >= LARGE_BYTES_MIN;
             connection.note_request(bounds.began);
             let mut timer = std::mem::take(&mut connection.timer);
+            let mut in_use = InUse {
+                connection: None,
+                on_abandoned: &on_abandoned,
+            };
             let outcome = {
+                let connection = in_use.connection.insert(connection);
                 let exchange = pin!(connection.exchange(&head, content.payload, options));
                 timer.limit(bounds.until, exchange).await
             };
+            let mut connection = in_use.connection.take().expect("it was inserted above");
             connection.timer = timer;
             if follows_large && matches!(outcome, Some(Err(Error::NotSent(_) | Error::Broken(_)))) {
                 self.large_payloads.note_close();

@@ -97,3 +97,71 @@ impl PeerHandler for Serving {
         self.control.output.read_here(space, function_id, follow)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use catalog::Capabilities;
+    use cluster::membership::scripted::member;
+
+    use crate::fixtures::TestNode;
+
+    /// A node whose live peer `n2` runs containers, and whose peer `n3` is dead.
+    async fn node_with_peers() -> TestNode {
+        let node = TestNode::start().await;
+        let mut live = member("n2", &[]);
+        live.state.has_engine = true;
+        let mut dead = member("n3", &[]);
+        dead.is_alive = false;
+        node.peers.script(&live.id, []);
+        node.set_members([live, dead]).await;
+        node
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unheard_node_does_not_count_as_isolated() {
+        let node = node_with_peers().await;
+        let images = &node.running.serving.images;
+        // The peer rejects the request, like a node of version 0.2.
+        assert_eq!(images.isolation_gap().await, None);
+        node.peers.answer_queries("");
+        assert_eq!(images.isolation_gap().await, None);
+        node.peers.answer_queries("the firewall");
+        assert_eq!(
+            images.isolation_gap().await.unwrap(),
+            "node n2 lacks the firewall"
+        );
+        node.peers.hang_queries();
+        let gap = images.isolation_gap().await.unwrap();
+        assert!(gap.starts_with("node n2 did not confirm"), "{gap}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn live_node_that_does_not_report_its_disks_is_named() {
+        let node = node_with_peers().await;
+        node.peers.hang_queries();
+        let reports = node.running.serving.images.volume_nodes().await;
+        let names = reports
+            .into_iter()
+            .map(|report| report.map(|node| node.name));
+        assert_eq!(
+            Vec::from_iter(names),
+            [Ok("n1".to_owned()), Err("n2".to_owned())]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_image_lookup_names_the_unheard_node() {
+        let node = TestNode::start().await;
+        let mut unreachable = member("n2", &[]);
+        unreachable.state.has_engine = true;
+        node.set_members([unreachable]).await;
+        let failure = node
+            .running
+            .serving
+            .images
+            .resolve_image("app")
+            .await
+            .unwrap_err();
+        assert!(failure.message.ends_with("may have it: n2"), "{failure}");
+    }
+}

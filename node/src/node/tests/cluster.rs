@@ -171,6 +171,10 @@ impl Cluster {
         }
     }
 
+    pub(super) fn handlers(&self, node: usize) -> &peer_requests::Handlers {
+        &self.machines[node].node().running.control.handlers
+    }
+
     pub(super) fn client(&self, node: usize) -> Client {
         Client {
             http: self.http.clone(),

@@ -42,6 +42,7 @@ mod serve;
 mod session;
 mod shortage;
 mod spans;
+mod standby;
 mod suspects;
 mod volumes;
 mod wait;

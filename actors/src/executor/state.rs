@@ -269,19 +269,26 @@ impl State {
             && self.inventory.registry().is_loaded
             && !placement.is_leaving()
             && placement.allows(&registered);
-        let count = standby::count_for(request, old);
+        // An instance that the new record already has will be reported, so it must stay.
+        let count = standby::count_for(request, old).max(self.inventory.present(key).min(1));
+        let memory_mb = request.function.limits().memory_mb;
         let standby = self
             .inventory
             .pools
             .get_mut(key)
             .and_then(PoolEntry::standby_mut);
-        match standby.filter(|standby| standby.is_for(request)) {
+        match standby.filter(|standby| standby.is_for(request, now)) {
             _ if !can_run || self.inventory.is_shutting_down => {
                 return self.standby_report(key, old, StandbyState::Unable, placement);
             }
             Some(standby) => standby.renew(request.urgency, now),
             None if count == 0 => {
-                return self.standby_report(key, old, StandbyState::Complete, placement);
+                let state = if self.dependencies.budget.has_room(key, memory_mb) {
+                    StandbyState::Complete
+                } else {
+                    StandbyState::Full
+                };
+                return self.standby_report(key, old, state, placement);
             }
             None => {
                 self.inventory.pools.stage(&registered, &self.dependencies);
@@ -292,10 +299,10 @@ impl State {
         self.scale(key, turn);
         let budget = &self.dependencies.budget;
         let supply = Supply {
-            ready: self.inventory.pools[key].pool_kind().instances(),
+            ready: self.inventory.pools[key].standby_ready(),
             is_coming: self.inventory.coming(key) > 0
                 || budget.has_claim(key)
-                || budget.has_room(key, request.function.limits().memory_mb),
+                || budget.has_room(key, memory_mb),
             is_freeing: self.inventory.stops.len() > 0,
         };
         let standby = self.inventory.pools[key].standby_mut();
@@ -312,11 +319,8 @@ impl State {
         state: StandbyState,
         placement: &dyn InstancePlacement,
     ) -> StandbyReport {
-        let ready = self
-            .inventory
-            .pools
-            .pool(key)
-            .map_or(0, |pool| pool.status().open);
+        let entry = self.inventory.pools.get(key);
+        let ready = entry.map_or(0, PoolEntry::standby_ready);
         StandbyReport {
             old,
             ready,

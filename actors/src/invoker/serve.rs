@@ -165,12 +165,14 @@ impl Invoker {
         if registered.key == key {
             return Ok(registered);
         }
-        // The peer may have seen a change first, for which this node has standby instances.
+        // The peer may be checking a change, or have seen it first. This node then has a standby pool for it.
         let pools = self.parts.pools.load();
         let standby = pools.pools.get(&key).filter(|(pool, record)| {
-            pool.instances() > 0
-                && record.function.space == *space
-                && record.function.function_id == *id
+            let is_ready = match pool {
+                PoolKind::Pool(_) => pool.instances() > 0,
+                PoolKind::Runs(_) => !pool.is_closed(),
+            };
+            is_ready && record.function.space == *space && record.function.function_id == *id
         });
         standby
             .map(|(_, record)| Arc::clone(record))
@@ -180,7 +182,7 @@ impl Invoker {
             })
     }
 
-    async fn serve_here(
+    pub(super) async fn serve_here(
         &self,
         registered: &Arc<RegisteredFunction>,
         mut invocation: Invocation,

@@ -16,6 +16,7 @@ use super::demand::MemoryUse;
 use super::eviction::Eviction;
 use super::resources::Resources;
 use super::share::FairShare;
+use super::standby::Standby;
 use super::{InstancePlacement, Inventory, Turn, neighbours};
 use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
 use crate::instances::standby::Urgency;
@@ -306,7 +307,7 @@ impl Capacity {
                 idle.pop();
             }
             let kept = (function.scaling().min)
-                .max(entry.standby_count())
+                .max(entry.standby().map_or(0, Standby::protected_count))
                 .max(children.keys.contains(&key).into());
             let above_min = (kept + 1..=open).rev();
             candidates.extend(above_min.zip(idle).map(|(up, instance)| {

@@ -64,13 +64,16 @@ impl Standby {
         }
     }
 
-    pub(super) fn is_for(&self, request: &StandbyRequest) -> bool {
-        self.change == request.change
+    /// Whether a request continues this standby. Changes that ask for the same record at the same time share one, or each would
+    /// keep resetting the other's progress.
+    pub(super) fn is_for(&self, request: &StandbyRequest, now: Instant) -> bool {
+        self.change == request.change || self.missing(0, now) > 0
     }
 
     /// Handles a repeated request.
     pub(super) fn renew(&mut self, urgency: Urgency, now: Instant) {
-        if std::mem::replace(&mut self.urgency, urgency) != urgency {
+        if urgency > self.urgency {
+            self.urgency = urgency;
             self.lacks_capacity_since = None;
         }
         self.requested_at = now;
@@ -90,6 +93,15 @@ impl Standby {
     /// The instances to keep, however idle they are.
     pub(super) fn count(&self) -> u32 {
         self.count
+    }
+
+    /// The instances that no other pool may evict. One that replaces nothing has done its job once it was reported as ready.
+    pub(super) fn protected_count(&self) -> u32 {
+        if self.is_complete && self.replaces.is_empty() {
+            0
+        } else {
+            self.count
+        }
     }
 
     /// The instances to start in addition to those that are `present`. These starts ignore `scaling.max`, so an instance

@@ -176,6 +176,11 @@ impl PoolEntry {
         self.is_staged && self.is_current && self.standby.is_none()
     }
 
+    /// The instances that count as ready for a planned change. Single-use instances need no start, only an open pool.
+    pub(crate) fn standby_ready(&self) -> u32 {
+        (self.pool()).map_or_else(|| self.standby_count(), |pool| pool.status().open)
+    }
+
     /// The instances that stay however long they are idle, because a change is about to send them calls.
     pub(crate) fn standby_count(&self) -> u32 {
         self.standby().map_or(0, Standby::count)

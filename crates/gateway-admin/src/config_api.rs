@@ -59,6 +59,7 @@ mod path_warnings;
 mod record_path;
 mod record_warnings;
 mod records;
+mod restart;
 mod run;
 mod scaling;
 mod scheduled_backups;
@@ -208,6 +209,9 @@ fn all_records() -> OpenApiRouter<Arc<GatewayState>> {
             functions::replace,
             functions::delete
         ))
+        .routes(routes!(functions::deploy))
+        .routes(routes!(restart::function))
+        .routes(routes!(restart::application))
         .routes(routes!(functions::pause))
         .routes(routes!(functions::resume))
         .routes(routes!(logs::read_function_logs))

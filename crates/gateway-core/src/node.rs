@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use actors::control::SignUpExposure;
+use actors::invoker::{CompletedInvocation, Request};
 use actors::output::Output;
 use actors::replacement::Replacements;
+use actors::restart::NodeRestart;
 use actors::view::Readiness;
 use boxed_async::boxed_async;
 use catalog::{Backup, Catalog};
-use protocol::{Component, Effect, ErrorCode, FunctionId, Space, api};
+use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Reply, Space, api};
+use releases::UnstoredRecord;
 
 /// What the gateway needs in addition to [`background::Node`]. Implemented by [`actors::Control`], and by a scripted
 /// node in tests.
@@ -57,20 +60,34 @@ pub trait Node: background::Node {
         None
     }
 
-    /// Starts an instance on any node, to run a command or check secrets. The default implementation always fails.
+    /// Replaces the instances of a function on every node. The default implementation has no nodes.
+    async fn restart(&self, _space: &Space, _id: &FunctionId) -> Vec<NodeRestart> {
+        Vec::new()
+    }
+
+    /// Starts an instance on any node, to run a command or look for a program. The default implementation always fails.
     ///
     /// # Errors
-    /// Fails if no node has capacity, or the instance fails its check.
-    async fn run_one_off(
-        &self,
-        _request: actors::invoker::Request,
-    ) -> Result<protocol::Reply, protocol::Failure> {
-        Err(protocol::Failure::new(
+    /// Fails if no node has capacity, or the program is missing.
+    async fn run_one_off(&self, _request: Request) -> Result<Reply, Failure> {
+        Err(Failure::new(
             ErrorCode::Internal,
             Component::Gateway,
             Effect::Refused,
             "this node starts no one-off instances",
         ))
+    }
+
+    /// Calls a record that is not stored yet. A node that runs no instances makes an ordinary call.
+    ///
+    /// # Errors
+    /// Fails if the call fails.
+    async fn invoke_standby(
+        &self,
+        request: Request,
+        _record: UnstoredRecord,
+    ) -> Result<CompletedInvocation, Failure> {
+        self.invoke(request).await.map_err(|failed| failed.failure)
     }
 }
 
@@ -128,10 +145,22 @@ impl Node for actors::Control {
         Some(&self.replacements)
     }
 
-    async fn run_one_off(
-        &self,
-        request: actors::invoker::Request,
-    ) -> Result<protocol::Reply, protocol::Failure> {
+    async fn restart(&self, space: &Space, id: &FunctionId) -> Vec<NodeRestart> {
+        self.restarts.restart(space, id).await
+    }
+
+    async fn run_one_off(&self, request: Request) -> Result<Reply, Failure> {
         self.invoker.run_one_off(request).await
+    }
+
+    async fn invoke_standby(
+        &self,
+        request: Request,
+        record: UnstoredRecord,
+    ) -> Result<CompletedInvocation, Failure> {
+        let node = record.node.as_ref();
+        self.invoker
+            .invoke_standby(request, &record.function, node)
+            .await
     }
 }

@@ -1,25 +1,28 @@
-//! Connects the `releases` crate to the node's invoker and queues.
+//! Connects the `releases` crate to the node's invoker, queues and workflows.
 
 use std::io;
 use std::sync::Arc;
 
 use actors::invoker::Request;
-use actors::replacement::Replacement;
 use background::Emitter;
 use boxed_async::boxed_async;
 use bytes::Bytes;
-use catalog::Registry;
+use catalog::replacement::{Replacement, ReplacementError, StandbyInstances};
 use futures_util::stream::BoxStream;
 use monitor::{Monitor, count_queued_in};
-use protocol::application::Release;
 use protocol::event::AwsAccount;
 use protocol::invocation::{Chain, TraceContext};
-use protocol::{Failure, FunctionId, Reply, Space};
-use releases::{Invocation, WaitingWork, WorkCounter};
+use protocol::workflow::Timeline;
+use protocol::{Execution, ExecutionId, Failure, FunctionId, InstanceKey, Space};
+use releases::{Invocation, Response, WaitingWork, WorkCounter};
+use workflows::{ErrorObject, StartOptions, TransitionError};
 
 use crate::node::Node;
 
-/// The node, as a release sees it.
+/// The operations of a workflow that its check looks at.
+const OPERATIONS_MAX: usize = 1000;
+
+/// The node, as a planned change sees it.
 #[derive(Debug)]
 pub struct ReleaseNode {
     pub node: Arc<dyn Node>,
@@ -34,39 +37,38 @@ impl releases::Node for ReleaseNode {
         self.emitter.aws_account()
     }
 
-    async fn invoke(&self, invocation: Invocation) -> Result<Reply, Failure> {
-        let content_type = invocation
-            .payload
-            .as_ref()
-            .map_or("", |_| "application/json");
-        let request = Request {
-            id: invocation.id,
-            space: invocation.space,
-            function_id: invocation.function_id,
-            version: invocation.version,
-            payload: invocation.payload.unwrap_or_default(),
-            content_type: content_type.to_owned(),
-            call: invocation.call.map(Arc::new),
-            trace: TraceContext {
-                chain: Some(Arc::new(Chain::of_release(invocation.release))),
-                ..TraceContext::default()
-            },
-            begun: None,
-            is_from_release: true,
-            is_rate_counted: false,
-            is_latest_named: false,
+    fn is_running(&self, key: InstanceKey) -> bool {
+        let nodes = self.node.replacements();
+        nodes.is_some_and(|nodes| nodes.is_running(key))
+    }
+
+    async fn start_standby(
+        &self,
+        replacements: Vec<Replacement>,
+    ) -> Result<StandbyInstances, ReplacementError> {
+        match self.node.replacements() {
+            Some(nodes) => nodes.start(replacements).await,
+            None => Ok(StandbyInstances::default()),
+        }
+    }
+
+    async fn invoke(&self, mut invocation: Invocation) -> Result<Response, Failure> {
+        let unstored = invocation.unstored.take();
+        let is_one_off = (invocation.call.as_ref()).is_some_and(|call| call.one_off.is_some());
+        let request = request_for(invocation);
+        let completed = if let Some(unstored) = unstored {
+            self.node.invoke_standby(request, unstored).await?
+        } else if is_one_off {
+            let reply = self.node.run_one_off(request).await?;
+            return Ok(Response { reply, node: None });
+        } else {
+            let outcome = self.node.invoke_for_release(request).await;
+            outcome.map_err(|failed| failed.failure)?
         };
-        if request
-            .call
-            .as_ref()
-            .is_some_and(|call| call.one_off.is_some())
-        {
-            return self.node.run_one_off(request).await;
-        }
-        match self.node.invoke_for_release(request).await {
-            Ok(completed) => Ok(completed.reply),
-            Err(failed) => Err(failed.failure),
-        }
+        Ok(Response {
+            reply: completed.reply,
+            node: Some(completed.node.to_string()),
+        })
     }
 
     async fn output(
@@ -77,14 +79,29 @@ impl releases::Node for ReleaseNode {
         self.node.output(space, id, false).await.lines
     }
 
-    async fn start_replacements(&self, release: &Release) -> Result<Vec<String>, String> {
-        let Some(nodes) = self.node.replacements() else {
-            return Ok(Vec::new());
+    async fn start_workflow(&self, invocation: Invocation) -> Result<ExecutionId, Failure> {
+        let request = request_for(invocation);
+        let workflows = self.emitter.workflows()?;
+        Ok(workflows.start(&request, StartOptions::default()).await?.id)
+    }
+
+    async fn read_workflow(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+    ) -> Result<(Execution, Timeline), Failure> {
+        let view = |state: &workflows::State| {
+            (state.head.to_execution(), state.timeline(0, OPERATIONS_MAX))
         };
-        let replacements = replacements_of(&self.node.registry(), release);
-        Box::pin(nodes.start(replacements))
-            .await
-            .map_err(|error| error.to_string())
+        Ok(self.emitter.workflows()?.read(space, id, view).await?)
+    }
+
+    async fn stop_workflow(&self, space: &Space, id: ExecutionId) -> Result<(), Failure> {
+        let error = ErrorObject::new("Execution.Stopped", "the execution was only a check");
+        match self.emitter.workflows()?.stop(space, id, &error).await {
+            Ok(_) | Err(workflows::Error::Refused(TransitionError::Ended(_))) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
@@ -120,12 +137,26 @@ impl WorkCounter for ReleaseNode {
     }
 }
 
-/// The versions of a release take over from the records in service.
-fn replacements_of(registry: &Registry, release: &Release) -> Vec<Replacement> {
-    let replacements = release.versions().into_iter().filter_map(|(id, version)| {
-        let old = registry.in_service(&release.space, &id)?;
-        let new = registry.version(&release.space, &id, version)?;
-        Some(Replacement::new(Arc::clone(&new.function), old.key))
-    });
-    replacements.collect()
+fn request_for(invocation: Invocation) -> Request {
+    let content_type = invocation
+        .payload
+        .as_ref()
+        .map_or("", |_| "application/json");
+    Request {
+        id: invocation.id,
+        space: invocation.space,
+        function_id: invocation.function_id,
+        version: invocation.version,
+        payload: invocation.payload.unwrap_or_default(),
+        content_type: content_type.to_owned(),
+        call: invocation.call.map(Arc::new),
+        is_from_release: invocation.release.is_some(),
+        trace: TraceContext {
+            chain: (invocation.release).map(|release| Arc::new(Chain::of_release(release))),
+            ..TraceContext::default()
+        },
+        begun: None,
+        is_rate_counted: false,
+        is_latest_named: false,
+    }
 }

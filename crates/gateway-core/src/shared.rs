@@ -88,8 +88,8 @@ pub struct GatewayState {
     pub tasks: TaskTracker,
     /// Cancelled when the node stops accepting clients, to stop responses that would otherwise never finish.
     pub closing: CancellationToken,
-    /// Deploys and rolls back applications.
-    pub release_runner: releases::Runner,
+    /// Applies changes to functions, aliases and secrets, and runs releases.
+    pub changes: releases::ChangeService,
 }
 
 impl GatewayState {
@@ -118,7 +118,7 @@ impl GatewayState {
 
     /// Reads and deletes applications and their releases.
     pub fn releases(&self) -> &Releases {
-        &self.release_runner.releases
+        &self.changes.releases
     }
 
     /// The accounts of the cluster, unless the node has none.

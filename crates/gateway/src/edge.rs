@@ -307,14 +307,13 @@ impl Edge {
             emitter: Arc::clone(&args.emitter),
             monitor: (args.services.as_ref()).map(|services| Arc::clone(&services.monitor)),
         });
-        let release_runner = releases::Runner {
-            releases: Releases::new(node.catalog().clone())
-                .with_counter(Arc::clone(&release_node) as _),
-            node: release_node,
-            accounts: access.accounts.clone(),
-            tasks: tasks.clone(),
-            closing: closing.clone(),
-        };
+        let changes = releases::ChangeService::new(
+            Releases::new(node.catalog().clone()).with_counter(Arc::clone(&release_node) as _),
+            release_node,
+            access.accounts.clone(),
+            tasks.clone(),
+            closing.clone(),
+        );
         let shared = Arc::new(GatewayState {
             places: [
                 (functions_scheme, addresses.functions.port()),
@@ -326,7 +325,7 @@ impl Edge {
             reserved_hosts: reserved_hosts(settings),
             node_name: headers::text(node.name()),
             node,
-            release_runner,
+            changes,
             requires_token: settings.auth.mode != AuthMode::Off,
             accounts: access.accounts,
             verifier: access.verifier,
@@ -455,7 +454,7 @@ impl Edge {
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(alerts));
         let sweep = join_tokens::sweep(Arc::clone(&self.shared));
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
-        let sweep = Box::pin(self.shared.release_runner.clone().sweep());
+        let sweep = Box::pin(releases::sweep(self.shared.changes.clone()));
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         let closing = self.shared.closing.clone();
         tracker.spawn(clients.tasks.track_future(async move {

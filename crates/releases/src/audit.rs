@@ -6,7 +6,7 @@ use std::time::Duration;
 use protocol::application::{Application, ReleaseId, ReleaseStatus};
 use protocol::{ApplicationName, Space};
 
-use crate::Runner;
+use crate::ChangeService;
 
 /// Retries are needed because a release can finish before its audit entry exists, or before its cancellation is stored.
 const ATTEMPTS_MAX: usize = 5;
@@ -18,8 +18,13 @@ pub(crate) struct OpenReleases(Vec<ReleaseId>);
 
 impl OpenReleases {
     /// Adds the release that has claimed an application.
-    pub(crate) async fn add(&mut self, runner: &Runner, space: &Space, name: &ApplicationName) {
-        let stored = runner
+    pub(crate) async fn add(
+        &mut self,
+        service: &ChangeService,
+        space: &Space,
+        name: &ApplicationName,
+    ) {
+        let stored = service
             .releases
             .catalog
             .get::<Application>(space.as_str(), name.as_str());
@@ -37,10 +42,10 @@ impl OpenReleases {
     }
 
     /// Records the outcome of finished releases and stops tracking them.
-    pub(crate) async fn record_ended(&mut self, runner: &Runner) {
+    pub(crate) async fn record_ended(&mut self, service: &ChangeService) {
         for id in std::mem::take(&mut self.0) {
             if matches!(
-                try_record_end(runner, &id).await,
+                try_record_end(service, &id).await,
                 Ok(Progress::Running) | Err(_)
             ) {
                 self.0.push(id);
@@ -55,9 +60,9 @@ pub fn audit_name(application: &str, number: u64) -> String {
 }
 
 /// Records the end of a release that ran on this node.
-pub(crate) async fn record_end(runner: &Runner, id: &ReleaseId) {
+pub(crate) async fn record_end(service: &ChangeService, id: &ReleaseId) {
     for _ in 0..ATTEMPTS_MAX {
-        match try_record_end(runner, id).await {
+        match try_record_end(service, id).await {
             Ok(Progress::Done) => return,
             Ok(Progress::Running | Progress::NoEntry) => tokio::time::sleep(RETRY_DELAY).await,
             Err(error) => {
@@ -75,15 +80,15 @@ enum Progress {
 }
 
 async fn try_record_end(
-    runner: &Runner,
+    service: &ChangeService,
     id: &ReleaseId,
 ) -> Result<Progress, Box<dyn Error + Send + Sync>> {
-    let Some(accounts) = &runner.accounts else {
+    let Some(accounts) = &service.accounts else {
         return Ok(Progress::Done);
     };
     let space = id.space.as_str();
     let application = id.application.as_str();
-    let release = match runner.releases.get(space, application, id.number).await {
+    let release = match service.releases.get(space, application, id.number).await {
         Err(catalog::Error::NotFound { .. }) => return Ok(Progress::Done),
         release => release?,
     };

@@ -1,15 +1,16 @@
-//! Runs the release commands and the checks of new versions through the invoker.
+//! Runs the release commands and the checks of new versions and records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use catalog::replacement::Replacement;
 use futures_util::StreamExt;
-use protocol::application::{Release, ReleaseId, VersionCheck};
+use protocol::application::{ReleaseId, VersionCheck};
 use protocol::event::AwsAccount;
 use protocol::invocation::{AnswerRule, Body, Call, Outcome};
 use protocol::one_off::OneOff;
-use protocol::{Component, Effect, ErrorCode, Failure, Function, Reply, Workload};
+use protocol::{Component, Effect, ErrorCode, Failure, Function, InvocationId, Reply, Workload};
 use serde::Deserialize;
 use support::Backoff;
 use support::clock::now_ms;
@@ -17,23 +18,33 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::http_check::HttpCheck;
-use crate::node::Invocation;
-use crate::{Candidate, Rejection, Runner, Verifier};
+use crate::node::{Invocation, Response};
+use crate::{Candidate, ChangeMode, ChangeService, Node, Rejection, Verifier, can_start_idle};
 
 /// How long to retry while the nodes lack capacity or the version reports that it is not ready.
 const WARM_UP: Duration = Duration::from_mins(1);
 /// How long to retry a check after any other unexpected status.
 const WRONG_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSES: Backoff = Backoff::capped(Duration::from_millis(100), Duration::from_secs(1));
+/// A node stores output shortly after the function wrote it, which may be after the response.
+const OUTPUT_DELAY: Duration = Duration::from_millis(100);
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 const OUTPUT_BYTES_MAX: usize = 8 * 1024;
-/// The checks that start an extra instance at once. A node runs only a few such instances for each space.
+/// The checks that only start an instance and run at once. The nodes may not have memory for all functions of a release.
 const STARTS_MAX: usize = 3;
 
-/// Runs the code of a release on any node of the cluster.
+/// Runs the code of a change on any node of the cluster.
 pub(crate) struct NodeVerifier {
-    pub(crate) runner: Runner,
+    service: ChangeService,
+    mode: ChangeMode,
     starts: Semaphore,
+}
+
+/// Why a check failed.
+pub(crate) struct FailedCheck {
+    pub(crate) failure: Failure,
+    /// The last output of the new instance, or else its response.
+    pub(crate) output: Option<String>,
 }
 
 /// A line of a function's output.
@@ -59,11 +70,11 @@ impl Verifier for NodeVerifier {
         };
         let request = Invocation {
             call: Some(call),
-            ..Invocation::new(release, function)
+            ..Invocation::new(Some(release), function)
         };
         let until = Instant::now() + WARM_UP + self.stop_timeout_before(function);
-        let reply = self.invoke(&request, until, true).await;
-        let reply = reply.map_err(|failure| Rejection {
+        let response = self.retry(until, || self.invoke_detached(&request)).await;
+        let Response { reply, .. } = response.map_err(|failure| Rejection {
             why: format!("the command did not finish: {failure}"),
             field: None,
             output: None,
@@ -81,37 +92,98 @@ impl Verifier for NodeVerifier {
     }
 
     async fn check(&self, candidate: &Candidate) -> Result<(), Rejection> {
-        let function = &candidate.function;
-        let since_ms = now_ms();
-        let request = check_request(candidate, self.runner.node.aws_account());
-        let Err(mut rejection) = self.probe(candidate, &request).await else {
-            return Ok(());
-        };
-        let lines = tokio::time::timeout(OUTPUT_TIMEOUT, self.lines(function)).await;
-        let logged = output_of(&lines.unwrap_or_default(), request.id.as_str(), since_ms);
-        rejection.output = logged.or(rejection.output);
-        Err(with_hint(rejection, function))
+        let checked = self.run_check(candidate, now_ms()).await;
+        checked.map(drop).map_err(|failed| Rejection {
+            why: failed.failure.message,
+            field: None,
+            output: failed.output,
+        })
     }
 
-    async fn start_replacements(&self, release: &Release) -> Result<Vec<String>, Rejection> {
-        let started = self.runner.node.start_replacements(release).await;
-        started.map_err(|why| Rejection {
-            why,
-            field: None,
-            output: None,
-        })
+    fn standby_node(&self) -> Option<&dyn Node> {
+        (self.mode != ChangeMode::Immediate).then_some(&*self.service.node)
     }
 }
 
-impl NodeVerifier {
-    pub(crate) fn new(runner: Runner) -> Self {
+impl From<Failure> for FailedCheck {
+    fn from(failure: Failure) -> Self {
         Self {
-            runner,
+            failure,
+            output: None,
+        }
+    }
+}
+
+/// Starts an instance of a stored function without calling it. A function that cannot be started like that passes.
+///
+/// # Errors
+/// Fails if the instance does not start.
+pub async fn check_start(service: &ChangeService, function: &Function) -> Result<(), Failure> {
+    if !can_start_idle(function) {
+        return Ok(());
+    }
+    let candidate = Candidate {
+        function: function.clone(),
+        release: None,
+        check: VersionCheck::Starts,
+        accepts_any_status: false,
+        host: None,
+        unstored: None,
+    };
+    let request = check_request(&candidate, service.node.aws_account());
+    let verifier = NodeVerifier::new(service, ChangeMode::Graceful);
+    verifier.attempt(&candidate, &request).await.map(drop)
+}
+
+impl NodeVerifier {
+    pub(crate) fn new(service: &ChangeService, mode: ChangeMode) -> Self {
+        Self {
+            service: service.clone(),
+            mode,
             starts: Semaphore::new(STARTS_MAX),
         }
     }
 
-    async fn probe(&self, candidate: &Candidate, request: &Invocation) -> Result<(), Rejection> {
+    /// Runs a check whose instance started after `since_ms`. The reply has the status that a client would see.
+    pub(crate) async fn run_check(
+        &self,
+        candidate: &Candidate,
+        since_ms: u64,
+    ) -> Result<Response, FailedCheck> {
+        let request = check_request(candidate, self.service.node.aws_account());
+        let failed = match self.probe(candidate, &request).await {
+            Ok(response) => return Ok(response),
+            Err(failed) => failed,
+        };
+        let function = &candidate.function;
+        Err(self
+            .add_output(failed, function, Some(&request.id), since_ms)
+            .await)
+    }
+
+    /// Adds what the new instance has logged, and the cause that this suggests.
+    pub(crate) async fn add_output(
+        &self,
+        mut failed: FailedCheck,
+        function: &Function,
+        invocation: Option<&InvocationId>,
+        since_ms: u64,
+    ) -> FailedCheck {
+        tokio::time::sleep(OUTPUT_DELAY).await;
+        let lines = tokio::time::timeout(OUTPUT_TIMEOUT, self.lines(function)).await;
+        let invocation = invocation.map(InvocationId::as_str);
+        let logged = output_of(&lines.unwrap_or_default(), invocation, since_ms);
+        failed.output = logged.or(failed.output);
+        let output = failed.output.as_deref().unwrap_or_default();
+        protocol::hint::add_host_ports(&mut failed.failure.message, function, output);
+        failed
+    }
+
+    async fn probe(
+        &self,
+        candidate: &Candidate,
+        request: &Invocation,
+    ) -> Result<Response, FailedCheck> {
         let function = &candidate.function;
         let mut patience = WARM_UP + self.stop_timeout_before(function);
         let mut _permit = None;
@@ -124,18 +196,20 @@ impl NodeVerifier {
         let mut first_answer = None::<Instant>;
         let mut pauses = PAUSES;
         loop {
-            let reply = self.invoke(request, until, false).await;
-            let reply = reply.map_err(|failure| Rejection {
-                why: format!("the new version failed: {failure}"),
-                field: None,
-                output: None,
+            let response = self.retry(until, || self.attempt(candidate, request)).await;
+            let mut response = response.map_err(|failure| Failure {
+                message: format!("the new version failed: {failure}"),
+                ..failure
             })?;
-            let status = http_check(candidate).status(&reply);
+            if let Some(check) = http_check(candidate) {
+                response.reply.status = check.status(&response.reply);
+            }
+            let status = response.reply.status;
             let (path, expected) = match &candidate.check {
-                _ if candidate.accepts_any_status => return Ok(()),
+                _ if candidate.accepts_any_status => return Ok(response),
                 VersionCheck::Health(path) if !(200..300).contains(&status) => (path, "2xx"),
                 VersionCheck::Responds(path) if status >= 500 => (path, "a status below 500"),
-                _ => return Ok(()),
+                _ => return Ok(response),
             };
             let patience = match status {
                 502..=504 => WARM_UP,
@@ -143,21 +217,48 @@ impl NodeVerifier {
                 _ => WRONG_STATUS_TIMEOUT,
             };
             let waited = first_answer.get_or_insert_with(Instant::now).elapsed();
-            if waited >= patience || self.runner.closing.is_cancelled() {
-                return Err(Rejection {
-                    why: format!("GET {path} answered {status}, expected {expected}"),
-                    field: None,
-                    output: body_text(&reply),
+            if waited >= patience || self.service.closing.is_cancelled() {
+                let code = ErrorCode::FunctionFailed;
+                let why = format!("GET {path} answered {status}, expected {expected}");
+                return Err(FailedCheck {
+                    failure: Failure::new(code, Component::Function, Effect::Finished, why),
+                    output: body_text(&response.reply),
                 });
             }
-            drop(reply);
+            drop(response);
             tokio::time::sleep(pauses.next_pause()).await;
         }
     }
 
+    /// Makes the call of a check, or starts the instance that the check consists of. That instance goes on to serve.
+    async fn attempt(
+        &self,
+        candidate: &Candidate,
+        request: &Invocation,
+    ) -> Result<Response, Failure> {
+        let node = &self.service.node;
+        let function = &candidate.function;
+        if candidate.check != VersionCheck::Starts || !function.is_pooled() {
+            return node.invoke(request.clone()).await;
+        }
+        // A record that is not stored already has its standby instance.
+        if candidate.unstored.is_none() {
+            let registry = self.service.catalog().registry().get();
+            let old = registry.in_service(&function.space, &function.function_id);
+            let replacement = Replacement {
+                is_required: true,
+                ..Replacement::new(Arc::new(function.clone()), old.map(|old| old.key))
+            };
+            drop(registry);
+            let started = node.start_standby(vec![replacement]).await;
+            started.map_err(|error| error.failure)?;
+        }
+        Ok(Response::default())
+    }
+
     /// How long the live instance may take to stop, if this version has to wait for that.
     fn stop_timeout_before(&self, function: &Function) -> Duration {
-        let registry = self.runner.releases.catalog.registry().get();
+        let registry = self.service.catalog().registry().get();
         let records = registry
             .records_of(function)
             .filter(|_| Workload::of(function).stops_first());
@@ -167,39 +268,21 @@ impl NodeVerifier {
             .unwrap_or_default()
     }
 
-    /// Invokes a function, retrying only if nothing ran. With `is_detached`, an attempt continues even if the release
-    /// is cancelled.
-    async fn invoke(
+    /// Repeats an attempt `until` a deadline, but only if nothing ran.
+    async fn retry<F: Future<Output = Result<Response, Failure>>>(
         &self,
-        request: &Invocation,
         until: Instant,
-        is_detached: bool,
-    ) -> Result<Reply, Failure> {
+        attempt: impl Fn() -> F,
+    ) -> Result<Response, Failure> {
         let mut pauses = PAUSES;
         loop {
-            let node = Arc::clone(&self.runner.node);
-            let request = request.clone();
-            let attempt = async move { node.invoke(request).await };
-            let outcome = if is_detached {
-                let ended = self.runner.tasks.spawn(attempt).await;
-                ended.map_err(|error| {
-                    Failure::new(
-                        ErrorCode::Internal,
-                        Component::Gateway,
-                        Effect::Interrupted,
-                        error.to_string(),
-                    )
-                })?
-            } else {
-                attempt.await
-            };
-            let failure = match outcome {
-                Ok(reply) => return Ok(reply),
+            let failure = match attempt().await {
+                Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
             if !is_transient(&failure)
                 || Instant::now() >= until
-                || self.runner.closing.is_cancelled()
+                || self.service.closing.is_cancelled()
             {
                 return Err(failure);
             }
@@ -207,10 +290,26 @@ impl NodeVerifier {
         }
     }
 
+    /// Invokes a function in a task, which continues even if the release is cancelled.
+    async fn invoke_detached(&self, request: &Invocation) -> Result<Response, Failure> {
+        let node = Arc::clone(&self.service.node);
+        let request = request.clone();
+        let attempt = async move { node.invoke(request).await };
+        let ended = self.service.tasks.spawn(attempt).await;
+        ended.map_err(|error| {
+            Failure::new(
+                ErrorCode::Internal,
+                Component::Gateway,
+                Effect::Interrupted,
+                error.to_string(),
+            )
+        })?
+    }
+
     async fn lines(&self, function: &Function) -> Vec<Line> {
         let space = &function.space;
         let id = &function.function_id;
-        let mut chunks = self.runner.node.output(space, id).await;
+        let mut chunks = self.service.node.output(space, id).await;
         let mut lines = Vec::new();
         while let Some(Ok(chunk)) = chunks.next().await {
             let texts = chunk.split(|byte| *byte == b'\n');
@@ -241,28 +340,34 @@ fn is_transient(failure: &Failure) -> bool {
         )
 }
 
-fn http_check(candidate: &Candidate) -> HttpCheck<'_> {
-    HttpCheck {
+/// Returns `None` for a single function with `health`, which serves plain requests whatever its event format.
+fn http_check(candidate: &Candidate) -> Option<HttpCheck<'_>> {
+    let is_plain = candidate.release.is_none() && candidate.function.health.is_some();
+    (!is_plain).then_some(HttpCheck {
         function: &candidate.function,
         host: candidate.host.as_deref(),
-    }
+    })
 }
 
 fn check_request(candidate: &Candidate, account: &AwsAccount) -> Invocation {
     let function = &candidate.function;
-    let mut request = Invocation::new(candidate.release.clone(), function);
+    let mut request = Invocation {
+        unstored: candidate.unstored.clone(),
+        ..Invocation::new(candidate.release.clone(), function)
+    };
     match &candidate.check {
         VersionCheck::Invoke(payload) => request.payload = Some(payload.to_string().into()),
-        // The check of new secrets starts an instance without calling it. Here none are new.
+        // This is sent only for a `stdio` program, which a start would run.
         VersionCheck::Starts => {
-            request.payload = Some("[]".into());
             request.call = Some(Call {
                 one_off: Some(Box::new(OneOff::CheckSecrets)),
                 ..Call::default()
             });
+            request.payload = Some("[]".into());
         }
         VersionCheck::Health(target) | VersionCheck::Responds(target) => {
-            request.payload = http_check(candidate).event(target, &request.id, account);
+            let check = http_check(candidate);
+            request.payload = check.and_then(|check| check.event(target, &request.id, account));
             if request.payload.is_none() {
                 // A webhook has a host of its own.
                 let host = candidate.host.as_deref().filter(|_| function.is_pooled());
@@ -275,12 +380,16 @@ fn check_request(candidate: &Candidate, account: &AwsAccount) -> Invocation {
 
 /// Returns the log tail of the instances that handled `invocation`. If none logged anything for it, uses the instances
 /// that are new since `since_ms`.
-fn output_of(lines: &[Line], invocation: &str, since_ms: u64) -> Option<String> {
+fn output_of(lines: &[Line], invocation: Option<&str>, since_ms: u64) -> Option<String> {
     let instances = |is_selected: &dyn Fn(&Line) -> bool| -> BTreeSet<String> {
         let selected = lines.iter().filter(|line| is_selected(line));
         selected.map(|line| line.instance.clone()).collect()
     };
-    let called = instances(&|line| line.invocations.iter().any(|id| id == invocation));
+    let called = instances(&|line| {
+        line.invocations
+            .iter()
+            .any(|id| Some(id.as_str()) == invocation)
+    });
     let older = instances(&|line| line.at_ms < since_ms);
     let selected = lines.iter().filter(|line| {
         called.contains(&line.instance) || (called.is_empty() && !older.contains(&line.instance))
@@ -355,8 +464,8 @@ mod tests {
             line(7, "new", "check", "KeyError"),
         ];
         let expected = Some("starting\nKeyError");
-        assert_eq!(output_of(&lines, "check", 9).as_deref(), expected);
-        assert_eq!(output_of(&lines, "silent", 4).as_deref(), expected);
-        assert_eq!(output_of(&lines, "silent", 9), None);
+        assert_eq!(output_of(&lines, Some("check"), 9).as_deref(), expected);
+        assert_eq!(output_of(&lines, None, 4).as_deref(), expected);
+        assert_eq!(output_of(&lines, Some("silent"), 9), None);
     }
 }

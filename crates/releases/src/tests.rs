@@ -56,12 +56,6 @@ impl Runs {
 }
 
 impl Verifier for Runs {
-    async fn start_replacements(
-        &self,
-        _: &protocol::application::Release,
-    ) -> Result<Vec<String>, Rejection> {
-        Ok(Vec::new())
-    }
     async fn run_command(
         &self,
         _: protocol::application::ReleaseId,

@@ -1,8 +1,10 @@
 //! The order in which a release runs its commands, and starts and checks its versions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use catalog::{Error, Rules};
+use catalog::replacement::Replacement;
+use catalog::{Error, Registry, Rules};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use protocol::application::{Application, Release, ReleaseId, ReleasedFunction, VersionCheck};
@@ -10,22 +12,24 @@ use protocol::function::Contract;
 use protocol::workload::Kind;
 use protocol::{FieldPath, Function, FunctionId, Version, Workload};
 
-use crate::Deploy;
 use crate::needs::start_order;
+use crate::{Deploy, Node, UnstoredRecord};
 
-/// A version that must pass its check before the switch.
+/// A version or a record that must pass its check before it gets calls.
 #[derive(Debug, Clone)]
 pub struct Candidate {
-    /// The function record, with its version set.
+    /// The function record, with its version set if it has one.
     pub function: Function,
-    /// The release being checked.
-    pub release: ReleaseId,
+    /// The release being checked; `None` for a single function.
+    pub release: Option<ReleaseId>,
     /// The check to run.
     pub check: VersionCheck,
     /// Whether any response passes, because the function defines no check.
     pub accepts_any_status: bool,
     /// The host of the function's first domain.
     pub host: Option<String>,
+    /// Where the record runs, if it is not stored yet.
+    pub unstored: Option<UnstoredRecord>,
 }
 
 /// Why a release fails.
@@ -52,11 +56,10 @@ pub trait Verifier: Sync + 'static {
     /// Checks a version.
     fn check(&self, candidate: &Candidate) -> impl Future<Output = Result<(), Rejection>> + Send;
 
-    /// Starts enough instances of a release's versions to take over the calls of the versions in service. Returns notes for the user.
-    fn start_replacements(
-        &self,
-        release: &Release,
-    ) -> impl Future<Output = Result<Vec<String>, Rejection>> + Send;
+    /// The node that starts standby instances before the switch; `None` to switch without them.
+    fn standby_node(&self) -> Option<&dyn Node> {
+        None
+    }
 }
 
 impl From<Error> for Rejection {
@@ -112,9 +115,9 @@ impl Deploy {
             .into_iter()
             .partition(|candidate| Workload::of(&candidate.function).is_pinned());
         self.check_all(verifier, "checking", &others).await?;
-        self.start_replacements(verifier, &mut release)
-            .boxed()
-            .await?;
+        if let Some(node) = verifier.standby_node() {
+            self.start_standby(node, &mut release).boxed().await?;
+        }
         self.check_all(verifier, "starting", &with_volumes).await?;
         // A worker takes real work as soon as it runs, so it comes last.
         if !workers.is_empty() {
@@ -128,19 +131,21 @@ impl Deploy {
     }
 
     /// Keeps calls from waiting for starts after the switch.
-    async fn start_replacements<V: Verifier>(
-        &self,
-        verifier: &V,
-        release: &mut Release,
-    ) -> Result<(), Rejection> {
-        let notes = match verifier.start_replacements(release).await {
-            Ok(notes) => notes,
+    async fn start_standby(&self, node: &dyn Node, release: &mut Release) -> Result<(), Rejection> {
+        let replacements = replacements(&self.lease.catalog().registry().get(), release);
+        let notes = match node.start_standby(replacements).await {
+            Ok(standby) => standby.notes,
             // A rollback must be possible even if no instance can start now, for example while a database is down.
-            Err(rejection) if release.restores.is_some() => vec![format!(
-                "switching all the same, although {}",
-                rejection.why
-            )],
-            Err(rejection) => return Err(rejection),
+            Err(error) if release.restores.is_some() => {
+                vec![format!("switching all the same, although {error}")]
+            }
+            Err(error) => {
+                return Err(Rejection {
+                    why: error.to_string(),
+                    field: None,
+                    output: None,
+                });
+            }
         };
         if !notes.is_empty() {
             let lines: Vec<_> = release.output.take().into_iter().chain(notes).collect();
@@ -300,10 +305,21 @@ impl Deploy {
             },
             accepts_any_status: true,
             function,
-            release: self.release.release_id(),
+            release: Some(self.release.release_id()),
             host: None,
+            unstored: None,
         }
     }
+}
+
+/// The versions of a release take over from the records in service.
+fn replacements(registry: &Registry, release: &Release) -> Vec<Replacement> {
+    let replacements = release.versions().into_iter().filter_map(|(id, version)| {
+        let old = registry.in_service(&release.space, &id)?;
+        let new = registry.version(&release.space, &id, version)?;
+        Some(Replacement::new(Arc::clone(&new.function), [old.key]))
+    });
+    replacements.collect()
 }
 
 /// The functions that a release calls to check them. Workers are only started.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::Control;
-use actors::replacement::Replacement;
 use catalog::migrations::{self, Deferred};
+use catalog::replacement::Replacement;
 use futures_util::{StreamExt, stream};
 use protocol::{ClusterVersion, Function};
 use store::Store;
@@ -94,7 +94,7 @@ impl Migrator {
         let space = function.before.space.clone();
         let id = function.before.function_id.clone();
         let old_key = control.registry.load().preview(&function.before, &[]).key;
-        let replacement = Replacement::new(Arc::new(function.after.clone()), old_key);
+        let replacement = Replacement::new(Arc::new(function.after.clone()), [old_key]);
         if let Err(error) = Box::pin(control.replacements.start(vec![replacement])).await {
             tracing::warn!(%space, function = %id, %error, "migrated function did not start; retrying. If it needs the host's root, set sandbox.userNamespace = false");
         } else if let Err(error) = function.commit(&*self.store).await {

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accounts::Caller;
+use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use catalog::{AliasPrecondition, VersionError};
+use catalog::VersionError;
 use gateway_core::{Error, GatewayState, PathParams, warnings};
 use http::{HeaderMap, StatusCode, Uri};
 use protocol::api::{self, Errors, NodeScaling};
 use protocol::{Alias, AliasName, FunctionId, Space, Version};
+use releases::AliasChange;
 use store::Revision;
 use tokio::time::timeout;
 
@@ -79,26 +82,23 @@ pub(super) async fn read(
         (status = 404, description = "There is no such function", body = Errors),
         (status = 409, description = "The function has the maximum number of aliases, or a concurrent request changed the alias", body = Errors),
         (status = 412, description = "`if-match` does not match the current revision", body = Errors),
-        (status = 502, description = "With `graceful`: the new version failed to start, so nothing was changed", body = Errors),
+        (status = 502, description = "The new version failed to start, so nothing was changed", body = Errors),
     ),
 )]
 pub(super) async fn set(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id, name)): PathParams<(String, String, String)>,
+    Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
-    let is_graceful = graceful::is_requested(request.uri())?;
+    let mode = graceful::mode(request.uri())?;
     let (fields, body) = read_body(&shared, request).await?;
     let alias = parse(&space, &id, &name, &body)?;
-    let expected = match expected_revision(&shared, (&space, &id, &name), &fields).await? {
-        Some(revision) => AliasPrecondition::At(revision),
-        None => AliasPrecondition::Any,
-    };
-    let mut notes = Vec::new();
-    if is_graceful {
-        notes = start_replacements(&shared, &alias).await?;
-    }
-    let written = shared.catalog().set_alias(alias, expected).await?;
+    let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
+    let change = AliasChange::set(alias, expected);
+    let applied = Box::pin(shared.changes.apply(&caller, change, mode)).await?;
+    let written = applied.stored;
+    let mut notes = applied.notes;
     let status = if written.is_new {
         StatusCode::CREATED
     } else {
@@ -173,34 +173,22 @@ pub(super) async fn delete(
         (status = 404, description = "There is no such alias", body = Errors),
         (status = 409, description = "The alias has no previous version, that version was deleted, or a concurrent request changed the alias", body = Errors),
         (status = 412, description = "`if-match` does not match the current revision", body = Errors),
-        (status = 502, description = "With `graceful`: the new version failed to start, so nothing was changed", body = Errors),
+        (status = 502, description = "The new version failed to start, so nothing was changed", body = Errors),
     ),
 )]
 pub(super) async fn roll_back(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id, name)): PathParams<(String, String, String)>,
+    Extension(caller): Extension<Caller>,
     fields: HeaderMap,
     uri: Uri,
 ) -> Result<Response, Error> {
-    let mut expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
-    let catalog = shared.catalog();
-    let mut notes = Vec::new();
-    if graceful::is_requested(&uri)? {
-        let stored = catalog.alias(&space, &id, &name).await?;
-        // Another change during the starts would alter what this rollback restores.
-        expected.get_or_insert(stored.revision);
-        let mut previous = Alias::clone(&stored.record);
-        if previous.roll_back() {
-            notes = start_replacements(&shared, &previous).await?;
-        }
-    }
-    let rolled_back = catalog.roll_back(&space, &id, &name, expected).await?;
-    Ok(warnings::attach(etag::record(&rolled_back), notes))
-}
-
-async fn start_replacements(shared: &GatewayState, alias: &Alias) -> Result<Vec<String>, Error> {
-    let replacements = graceful::of_alias(&shared.node.registry(), alias);
-    Ok(graceful::start_requested(shared, replacements).await?)
+    let mode = graceful::mode(&uri)?;
+    let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
+    let change = AliasChange::roll_back(space, id, name, expected);
+    let applied = Box::pin(shared.changes.apply(&caller, change, mode)).await?;
+    let response = etag::record(&applied.stored.stored);
+    Ok(warnings::attach(response, applied.notes))
 }
 
 fn parse(space: &str, id: &str, name: &str, body: &[u8]) -> Result<Alias, Error> {

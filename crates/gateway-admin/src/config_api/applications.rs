@@ -14,13 +14,14 @@ use protocol::application::{
     Application, ApplicationSpec, ApplicationView, ReleasePlan, ReleaseView,
 };
 use protocol::{ApplicationName, Space};
-use releases::{ReleaseMode, ReleaseRequest, ReleaseSource};
+use releases::{ChangeMode, ReleaseMode, ReleaseRequest, ReleaseSource};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
 use super::{JsonLine, no_content_response, read_body, read_json, record_warnings};
 use crate::confirmation::Confirmation;
+use crate::graceful::{self, GracefulOption};
 use crate::ineffective;
 
 /// The author of a release on a node without authentication.
@@ -179,7 +180,7 @@ async fn read_release(
     operation_id = "create_release",
     path = "/v1/spaces/{space}/applications/{name}/releases",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery),
+    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery, GracefulOption),
     request_body = ApplicationSpec,
     responses(
         (status = 200, description = "There are no changes, or this was a dry run", body = ReleasePlan),
@@ -196,6 +197,7 @@ async fn deploy(
     note: AuditNote,
     request: Request,
 ) -> Result<Response, Error> {
+    let change_mode = graceful::mode(request.uri())?;
     let spec: ApplicationSpec =
         read_json(&shared, request, "an application with its functions").await?;
     let issuers: Vec<_> = spec
@@ -205,7 +207,8 @@ async fn deploy(
         .collect();
     Box::pin(ineffective::check_application(&shared, &spec, &place.0)).await?;
     let found = record_warnings::of_application(&spec, &place.0, &shared.limits);
-    let plan = release(&shared, &caller, place, &query, ReleaseSource::Spec(spec)).await?;
+    let source = ReleaseSource::Spec(spec);
+    let plan = release(&shared, &caller, place, &query, source, change_mode).await?;
     let generated = plan.changes.iter().filter(|change| change.kind == "secret");
     let generated: Vec<_> = generated.map(|change| change.name.as_str()).collect();
     if !generated.is_empty() {
@@ -227,7 +230,7 @@ async fn deploy(
     operation_id = "roll_back_application",
     path = "/v1/spaces/{space}/applications/{name}/rollback",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery),
+    params(("space" = Space, Path, description = "The space"), ("name" = ApplicationName, Path, description = "The application"), ReleaseQuery, GracefulOption),
     request_body = Option<ReleaseToRestore>,
     responses(
         (status = 200, description = "There are no changes, a deploy was only cancelled, or this was a dry run", body = ReleasePlan),
@@ -243,6 +246,7 @@ async fn roll_back(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
+    let change_mode = graceful::mode(request.uri())?;
     let (_, body) = read_body(&shared, request).await?;
     let sent: ReleaseToRestore = match body.trim_ascii() {
         b"" | b"null" => ReleaseToRestore::default(),
@@ -253,7 +257,7 @@ async fn roll_back(
         })?,
     };
     let source = ReleaseSource::Rollback(sent.release);
-    let plan = release(&shared, &caller, place, &query, source).await?;
+    let plan = release(&shared, &caller, place, &query, source, change_mode).await?;
     Ok(plan_response(plan))
 }
 
@@ -263,6 +267,7 @@ async fn release(
     (space, name): (Space, ApplicationName),
     query: &ReleaseQuery,
     source: ReleaseSource,
+    change_mode: ChangeMode,
 ) -> Result<ReleasePlan, Error> {
     let mode = match (query.dry_run, query.unbuilt) {
         (false, false) => ReleaseMode::Apply,
@@ -283,7 +288,10 @@ async fn release(
         mode,
         is_confirmed: query.confirm,
     };
-    Ok(shared.release_runner.start(caller, request).await?)
+    Ok(shared
+        .changes
+        .start_release(caller, request, change_mode)
+        .await?)
 }
 
 fn plan_response(plan: ReleasePlan) -> Response {

@@ -5,6 +5,9 @@ use protocol::api::Capabilities;
 
 use super::JsonLine;
 
+/// Tells a client that this node has the route `POST …/functions/{id}/deploy`.
+const DEPLOY_FEATURE: &str = "functions.deploy";
+
 /// Read the platform of this node, and the features that all nodes support.
 #[utoipa::path(
     get,
@@ -21,6 +24,10 @@ pub(super) async fn read() -> JsonLine<Capabilities> {
     };
     JsonLine(Capabilities {
         platform: Some(format!("linux/{architecture}")),
-        features: FEATURES.map(str::to_owned).into(),
+        features: (FEATURES
+            .into_iter()
+            .chain([DEPLOY_FEATURE])
+            .map(str::to_owned))
+        .collect(),
     })
 }

@@ -9,10 +9,9 @@ use gateway_core::{Error, GatewayState, PathParams};
 use protocol::api::{CheckFunction, Errors, FunctionChecked};
 use protocol::id::InvalidId;
 use protocol::invocation::{AnswerRule, Call, TraceContext};
-use protocol::one_off::OneOff;
 use protocol::subscription::PATH_BYTES_MAX;
-use protocol::{ErrorCode, Function, FunctionId, InvocationId, Space};
-use releases::{HttpCheck, can_start_idle};
+use protocol::{ErrorCode, FunctionId, InvocationId, Space};
+use releases::{HttpCheck, check_start};
 
 use super::{JsonLine, read_json};
 
@@ -62,7 +61,8 @@ pub(super) async fn check(
         .cloned();
     let Some(path) = path else {
         let registered = registered.ok_or_else(|| Error::function_not_found(&id))?;
-        let error = Box::pin(start(&shared, &registered.function, request)).await;
+        let started = Box::pin(check_start(&shared.changes, &registered.function)).await;
+        let error = started.err().map(|failure| failure.message);
         return Ok(JsonLine(FunctionChecked {
             status: None,
             error,
@@ -102,27 +102,8 @@ pub(super) async fn check(
     Ok(JsonLine(FunctionChecked { status, error }))
 }
 
-/// Starts an instance of its own without calling it, and returns why that failed.
-async fn start(
-    shared: &GatewayState,
-    function: &Function,
-    mut request: invoker::Request,
-) -> Option<String> {
-    if !can_start_idle(function) {
-        return None;
-    }
-    // The check of new secrets does just that. Here none are new.
-    request.payload = "[]".into();
-    request.content_type = "application/json".to_owned();
-    request.call = Some(Arc::new(Call {
-        one_off: Some(Box::new(OneOff::CheckSecrets)),
-        ..Call::default()
-    }));
-    let started = shared.node.run_one_off(request).await;
-    started.err().map(|failure| failure.message)
-}
-
-fn get_call(path: String) -> Result<Call, Error> {
+/// Builds the request of a check, and rejects a path that is not valid.
+pub(super) fn get_call(path: String) -> Result<Call, Error> {
     let call = Call {
         method: "GET".to_owned(),
         target: path,

@@ -5,20 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accounts::Caller;
-use actors::replacement::Replacement;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use gateway_core::{Error, GatewayState, PathParams, Query, warnings};
-use http::{HeaderMap, StatusCode};
-use protocol::api::{self, Errors, Functions};
+use http::{HeaderMap, StatusCode, header};
+use protocol::api::{self, DeployFunction, Errors, FunctionDeployed, Functions};
+use protocol::application::VersionCheck;
 use protocol::{Function, FunctionId, Space};
+use releases::{ChangeMode, FunctionDeploy, FunctionUpdate};
 use serde::Deserialize;
 use tokio::time::timeout;
 use utoipa::IntoParams;
 
 use super::filter::MetadataFilter;
-use super::{JsonLine, etag, no_content_response, read_body, record_warnings, refused};
+use super::function_check::get_call;
+use super::{JsonLine, etag, no_content_response, read_body, read_json, record_warnings, refused};
 use crate::confirmation::Confirmation;
 use crate::graceful::{self, GracefulOption};
 use crate::ineffective;
@@ -110,6 +112,8 @@ pub(super) async fn read(
 }
 
 /// Replace a function.
+///
+/// Running instances get replacements first, which must become ready. A function without instances is stored at once.
 #[utoipa::path(
     put,
     operation_id = "replace_function",
@@ -122,7 +126,7 @@ pub(super) async fn read(
         (status = 404, description = "There is no such function", body = Errors),
         (status = 409, description = "A concurrent request changed the function, or the change needs a confirmation", body = Errors),
         (status = 412, description = "`if-match` does not match the current revision", body = Errors),
-        (status = 502, description = "With `graceful`: the new version failed to start, so nothing was changed", body = Errors),
+        (status = 502, description = "The new version failed to start, so nothing was changed", body = Errors),
     ),
 )]
 pub(super) async fn replace(
@@ -132,38 +136,97 @@ pub(super) async fn replace(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
-    let is_graceful = graceful::is_requested(request.uri())?;
+    let mode = graceful::mode(request.uri())?;
     let (fields, body) = read_body(&shared, request).await?;
     let (function, unknown) = parse(&space, Some(&id), &body)?;
-    let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     ineffective::check_function(&shared, &function).await?;
-    if !confirm {
-        Box::pin(shared.releases().require_order_kept(&function)).await?;
-    }
-    let before = shared.node.registry();
-    let earlier = before.function(&function.space, &function.function_id);
-    let mut notes = Vec::new();
-    if let Some(earlier) =
-        earlier.filter(|_| is_graceful && Replacement::is_possible_for(&function))
-    {
-        let new = Box::pin(catalog.preview_update(function.clone(), expected)).await?;
-        let replacement = Replacement::new(Arc::new(new), earlier.key);
-        notes = graceful::start_requested(&shared, vec![replacement]).await?;
-    }
-    let stored = catalog.update(function, expected).await?;
+    let update = FunctionUpdate::new(function, expected, confirm);
+    let applied = Box::pin(shared.changes.apply(&caller, update, mode)).await?;
+    let stored = applied.stored;
     let mut found = record_warnings::of_function(&stored.record, &body, &unknown, &shared.limits);
-    found.extend(notes);
-    let registry = shared.node.registry();
-    let function = &stored.record;
-    if let Some(application) = registry.application_of(&function.space, &function.function_id) {
-        let text = format!(
-            "{id} belongs to application {}, whose domains, routes, events, schedules and functions keep calling the release in service: change hearth.toml, and run `hearth up`",
-            application.name
-        );
-        found.push(text);
-    }
+    found.extend(applied.notes);
+    found.extend(application_warning(&shared, &stored.record));
     Ok(warnings::attach(etag::record(&stored), found))
+}
+
+/// Create or replace a function, with a check.
+///
+/// The node starts the new record, even if no instance is running, checks one of the new instances, and then stores the
+/// record. That instance goes on to serve. A new function, a worker and a function with volumes are stored before their check.
+#[utoipa::path(
+    post,
+    operation_id = "deploy_function",
+    path = "/v1/spaces/{space}/functions/{id}/deploy",
+    tag = "config",
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), ("if-none-match" = Option<String>, Header, description = "With `*`, only if the function does not exist"), ("graceful" = Option<bool>, Query, description = "With `true`, the deploy is cancelled if the client disconnects. `false` is rejected"), Confirmation),
+    request_body = DeployFunction,
+    responses(
+        (status = 200, description = "The record was replaced", body = FunctionDeployed),
+        (status = 201, description = "The function was created. It stays even if its check failed", body = FunctionDeployed),
+        (status = 404, description = "The image does not exist", body = Errors),
+        (status = 409, description = "A concurrent request changed the function, or the change needs a confirmation", body = Errors),
+        (status = 412, description = "`if-match` does not match the current revision", body = Errors),
+        (status = 502, description = "The new version failed to start or failed its check, so nothing was changed", body = Errors),
+    ),
+)]
+pub(super) async fn deploy(
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
+    Query(Confirmation { confirm }): Query<Confirmation>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, Error> {
+    let mode = graceful::mode(request.uri())?;
+    if mode == ChangeMode::Immediate {
+        let why = "graceful is false, expected true or none: use PUT to skip the check";
+        return Err(Error::invalid(why));
+    }
+    let fields = request.headers().clone();
+    let must_be_new = match fields.get(header::IF_NONE_MATCH) {
+        Some(tag) if tag != "*" || fields.contains_key(header::IF_MATCH) => {
+            let why = "if-none-match is not valid, expected * and no if-match";
+            return Err(Error::invalid(why));
+        }
+        tag => tag.is_some(),
+    };
+    let sent: DeployFunction = read_json(&shared, request, "a function and its check").await?;
+    if let VersionCheck::Health(path) | VersionCheck::Responds(path) = &sent.check {
+        get_call(path.clone())?;
+    }
+    let body = sent.function.to_string().into_bytes();
+    let (function, unknown) = parse(&space, Some(&id), &body)?;
+    let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
+    ineffective::check_function(&shared, &function).await?;
+    let update = FunctionUpdate::new(function, expected, confirm);
+    let change = FunctionDeploy::new(update, sent.check, must_be_new);
+    let applied = Box::pin(shared.changes.apply(&caller, change, mode)).await?;
+    let (written, check) = applied.stored;
+    let function = Arc::unwrap_or_clone(written.stored.record);
+    let mut found = record_warnings::of_function(&function, &body, &unknown, &shared.limits);
+    found.extend(applied.notes);
+    found.extend(application_warning(&shared, &function));
+    let status = if written.is_new {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+    let deployed = etag::tagged(
+        FunctionDeployed { function, check },
+        written.stored.revision,
+    );
+    Ok(warnings::attach((status, deployed).into_response(), found))
+}
+
+/// Warns that a change to a function's record does not reach the function's application.
+fn application_warning(shared: &GatewayState, function: &Function) -> Option<String> {
+    let registry = shared.node.registry();
+    let id = &function.function_id;
+    let application = registry.application_of(&function.space, id)?;
+    Some(format!(
+        "{id} belongs to application {}, whose domains, routes, events, schedules and functions keep calling the release in service: change hearth.toml, and run `hearth up`",
+        application.name
+    ))
 }
 
 /// Delete a function.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use accounts::Caller;
-use actors::replacement::Replacement;
 use axum::Extension;
 use axum::extract::{Query, Request, State};
 use axum::response::{IntoResponse, Response};
@@ -15,20 +14,16 @@ use gateway_core::{AuditNote, Error, GatewayState, PathParams, warnings};
 use http::StatusCode;
 use protocol::api::{self, Errors};
 use protocol::event::rfc3339;
-use protocol::one_off::{OneOff, json_line};
-use protocol::{
-    Component, Effect, ErrorCode, Failure, Function, FunctionId, Reason, SecretName, SecretRecord,
-    Space,
-};
+use protocol::{Component, Effect, ErrorCode, Failure, SecretName, SecretRecord, Space};
+use releases::{ChangeMode, SecretsChange};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use support::clock::now_ms;
 use utoipa::{IntoParams, ToSchema};
 use vault::Plaintext;
 
-use super::run::one_off_request;
 use super::{JsonLine, no_content_response, read_body};
-use crate::graceful;
+use crate::graceful::{self, GracefulOption};
 
 /// Each secret is one operation, and a request must fit into one etcd transaction.
 const BATCH_LEN_MAX: usize = 100;
@@ -38,7 +33,7 @@ const EXPECTED: &str = r#"expected {"value": "TEXT"} or {"base64": "BYTES"}"#;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct SetOptions {
-    /// Stores the value at once, without a check and without waiting for new instances.
+    /// Stores the value at once, without a check and without waiting for new instances, like `graceful=false`.
     #[serde(default)]
     force: bool,
 }
@@ -66,7 +61,7 @@ pub(super) struct SecretValue {
     operation_id = "set_secret",
     path = "/v1/spaces/{space}/secrets/{name}",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions),
+    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions, GracefulOption),
     request_body = SecretValue,
     responses(
         (status = 200, description = "The value is replaced", body = api::Secret),
@@ -82,11 +77,10 @@ pub(super) async fn set(
 ) -> Result<Response, Error> {
     let space = parse_id(&space)?;
     let name = parse_id(&name)?;
-    let is_forced = is_forced(&request)?;
+    let mode = change_mode(&request)?;
     let (_, body) = read_body(&shared, request).await?;
     let value = read(&body).map_err(Error::invalid)?;
-    let (mut written, notes) =
-        store(&shared, &caller, &space, vec![(name, value)], is_forced).await?;
+    let (mut written, notes) = store(&shared, &caller, &space, vec![(name, value)], mode).await?;
     let written = written.remove(0);
     let status = if written.is_new {
         StatusCode::CREATED
@@ -106,7 +100,7 @@ pub(super) async fn set(
     operation_id = "set_secrets",
     path = "/v1/spaces/{space}/secrets",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), SetOptions),
+    params(("space" = Space, Path, description = "The space"), SetOptions, GracefulOption),
     request_body = BTreeMap<String, SecretValue>,
     responses(
         (status = 200, description = "The secrets that were set", body = api::Secrets),
@@ -121,7 +115,7 @@ pub(super) async fn set_several(
     request: Request,
 ) -> Result<Response, Error> {
     let space = parse_id(&space)?;
-    let is_forced = is_forced(&request)?;
+    let mode = change_mode(&request)?;
     let (_, body) = read_body(&shared, request).await?;
     let sent: BTreeMap<String, Map<String, Value>> =
         serde_json::from_slice(&body).map_err(|_| {
@@ -141,7 +135,7 @@ pub(super) async fn set_several(
     let values = values.collect::<Result<Vec<_>, Error>>()?;
     let names: Vec<_> = values.iter().map(|(name, _)| name.as_str()).collect();
     note.target(&names.join(","));
-    let (written, notes) = store(&shared, &caller, &space, values, is_forced).await?;
+    let (written, notes) = store(&shared, &caller, &space, values, mode).await?;
     let secrets = written
         .iter()
         .map(|secret| secret_view(&shared, &secret.stored))
@@ -158,7 +152,7 @@ pub(super) async fn set_several(
     operation_id = "restore_secret",
     path = "/v1/spaces/{space}/secrets/{name}/restore",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions),
+    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions, GracefulOption),
     responses(
         (status = 200, description = "The value is restored", body = api::Secret),
         (status = 404, description = "There is no such secret", body = Errors),
@@ -173,7 +167,7 @@ pub(super) async fn restore(
 ) -> Result<Response, Error> {
     let space = parse_id(&space)?;
     let name = parse_id(&name)?;
-    let is_forced = is_forced(&request)?;
+    let mode = change_mode(&request)?;
     let Some(value) = PreviousSecrets(shared.catalog())
         .open(&space, &name)
         .await?
@@ -188,7 +182,7 @@ pub(super) async fn restore(
         )
         .into());
     };
-    let (written, notes) = store(&shared, &caller, &space, vec![(name, value)], is_forced).await?;
+    let (written, notes) = store(&shared, &caller, &space, vec![(name, value)], mode).await?;
     let response = JsonLine(secret_view(&shared, &written[0].stored)).into_response();
     Ok(warnings::attach(response, notes))
 }
@@ -199,91 +193,29 @@ async fn store(
     caller: &Caller,
     space: &Space,
     values: Vec<(SecretName, Plaintext)>,
-    is_forced: bool,
+    mode: ChangeMode,
 ) -> Result<(Vec<WrittenRecord<SecretRecord>>, Vec<String>), Error> {
     let catalog = shared.catalog().on_behalf_of(caller);
     let mut secrets = Vec::new();
     for (name, value) in values {
         secrets.push(catalog.secrets().seal(space, &name, &value).await?);
     }
-    let mut notes = Vec::new();
-    if !is_forced {
-        notes = try_values(shared, &secrets).await?;
-        catalog.secrets().allow_gradual_change(&mut secrets);
-    }
-    Ok((catalog.secrets().save(space, &secrets).await?, notes))
+    let change = SecretsChange::new(space.clone(), secrets);
+    let applied = Box::pin(shared.changes.apply(caller, change, mode)).await?;
+    Ok((applied.stored, applied.notes))
 }
 
-/// Starts replacements with the new values for the running instances. A server that is not running gets a trial instance instead.
-async fn try_values(
-    shared: &GatewayState,
-    secrets: &[SecretRecord],
-) -> Result<Vec<String>, Failure> {
-    let mut unchecked = shared.catalog().secrets().functions_to_check(secrets);
-    let nodes = shared.node.replacements();
-    let mut replacements = Vec::new();
-    for old in shared.catalog().secrets().records_using(secrets) {
-        let check = unchecked
-            .iter()
-            .position(|function| *function == old.function);
-        let is_check = check.is_some() && nodes.is_some_and(|nodes| nodes.is_running(old.key));
-        if let Some(index) = check.filter(|_| is_check) {
-            unchecked.remove(index);
-        }
-        replacements.push(Replacement {
-            secrets: used_by(&old.function, secrets).cloned().collect(),
-            is_required: is_check,
-            may_stop_first: !is_check,
-            ..Replacement::new(Arc::clone(&old.function), old.key)
-        });
-    }
-    for function in unchecked {
-        let outcome = shared
-            .node
-            .run_one_off(check_request(&function, secrets))
-            .await;
-        outcome.map_err(|failure| rejection(&function.function_id, failure))?;
-    }
-    let started = graceful::start(shared, replacements).await;
-    started.map_err(|error| rejection(&error.function_id, error.failure))
-}
-
-fn rejection(id: &FunctionId, mut failure: Failure) -> Failure {
-    let verdict = if failure.code == ErrorCode::StartFailed {
-        failure.code = ErrorCode::Conflict;
-        "fails"
-    } else {
-        "cannot be checked"
-    };
-    failure.message = format!(
-        "no secret was changed, since function {id} {verdict} with the new value: {}",
-        failure.message
-    );
-    failure.with_reason(Reason::SecretCheckFailed)
-}
-
-fn used_by<'a>(
-    function: &Function,
-    secrets: &'a [SecretRecord],
-) -> impl Iterator<Item = &'a SecretRecord> {
-    secrets
-        .iter()
-        .filter(|secret| function.has_secret(secret.name.as_str()))
-}
-
-/// The request for a trial instance, which receives no calls.
-fn check_request(function: &Function, secrets: &[SecretRecord]) -> actors::invoker::Request {
-    let used: Vec<_> = used_by(function, secrets).collect();
-    let mut request = one_off_request(function, OneOff::CheckSecrets, None);
-    request.payload = json_line(&used);
-    request
-}
-
-fn is_forced(request: &Request) -> Result<bool, Error> {
+fn change_mode(request: &Request) -> Result<ChangeMode, Error> {
     let options = Query::<SetOptions>::try_from_uri(request.uri());
-    options
-        .map(|options| options.force)
-        .map_err(|_| Error::invalid("force is not valid, expected true or false"))
+    let options =
+        options.map_err(|_| Error::invalid("force is not valid, expected true or false"))?;
+    match graceful::mode(request.uri())? {
+        ChangeMode::Cancellable if options.force => Err(Error::invalid(
+            "force and graceful are both true, expected only one of them",
+        )),
+        _ if options.force => Ok(ChangeMode::Immediate),
+        mode => Ok(mode),
+    }
 }
 
 /// List the secrets of a space, without their values.
@@ -401,29 +333,6 @@ mod tests {
         ] {
             assert_eq!(read(body.as_bytes()).unwrap().expose(), expected, "{body}");
         }
-    }
-
-    #[test]
-    fn large_secrets_of_a_check_stay_out_of_the_head() {
-        use protocol::peer::HEAD_BYTES_MAX;
-
-        let record = r#"{"functionId":"f","type":"container","provider":{"image":"app","secrets":[{"name":"key","env":"KEY"}]}}"#;
-        let function = Function::parse("default", None, record.as_bytes()).unwrap();
-        let secrets = [SecretRecord {
-            space: function.space.clone(),
-            name: "key".parse().unwrap(),
-            version: "1".to_owned(),
-            follows: None,
-            previous: None,
-            sealed: "A".repeat(HEAD_BYTES_MAX),
-            created_at_ms: 0,
-            updated_at_ms: 0,
-        }];
-        let request = check_request(&function, &secrets);
-        let call = serde_json::to_vec(&request.call.as_deref()).unwrap();
-        assert!(call.len() < HEAD_BYTES_MAX);
-        let sent: Vec<SecretRecord> = serde_json::from_slice(&request.payload).unwrap();
-        assert!(sent == secrets);
     }
 
     #[test]

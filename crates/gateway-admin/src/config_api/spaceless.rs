@@ -13,6 +13,7 @@ use gateway_core::{Error, GatewayState, PathParams, Query, routes, warnings};
 use http::{HeaderMap, Uri};
 use protocol::subscription::{self, escape_segment};
 use protocol::{Function, Subscription};
+use releases::FunctionUpdate;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -20,6 +21,7 @@ use utoipa_axum::router::OpenApiRouter;
 use super::filter::MetadataFilter;
 use super::{JsonLine, etag, no_content_response, read_body, record_warnings};
 use crate::confirmation::Confirmation;
+use crate::graceful::{self, GracefulOption};
 use crate::ineffective;
 
 const SPACE: &str = "default";
@@ -136,13 +138,14 @@ async fn read_function(
     operation_id = "spaceless_replace_function",
     path = "/v1/functions/{id}",
     tag = "spaceless",
-    params(("id" = String, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), Confirmation),
+    params(("id" = String, Path, description = "The function's id"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), GracefulOption, Confirmation),
     request_body = serde_json::Value,
     responses(
         (status = 200, description = "The record", body = serde_json::Value, headers(("x-hearth-warning" = Option<String>, description = "Unknown fields that were ignored, if the type of the function allows them"))),
         (status = 404, description = "There is no such function", body = SpacelessError),
         (status = 409, description = "A concurrent request changed the function, or the change needs a confirmation", body = SpacelessError),
         (status = 412, description = "`if-match` does not match the current revision", body = SpacelessError),
+        (status = 502, description = "The new version failed to start, so nothing was changed", body = SpacelessError),
     ),
 )]
 async fn replace_function(
@@ -152,20 +155,20 @@ async fn replace_function(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Spaceless> {
+    let mode = graceful::mode(request.uri())?;
     let (fields, body) = read_body(&shared, request).await?;
     check_json(&body)?;
     // As in Event Gateway, a missing function is reported before an invalid body.
     shared.catalog().get::<Function>(SPACE, &id).await?;
     let (function, unknown) = parse_function(Some(&id), &body)?;
-    let catalog = shared.catalog().on_behalf_of(&caller);
     let expected = etag::expected_revision::<Function>(&shared, SPACE, &id, &fields).await?;
     ineffective::check_function(&shared, &function).await?;
-    if !confirm {
-        Box::pin(shared.releases().require_order_kept(&function)).await?;
-    }
-    let stored = catalog.update(function, expected).await?;
+    let update = FunctionUpdate::new(function, expected, confirm);
+    let applied = Box::pin(shared.changes.apply(&caller, update, mode)).await?;
+    let stored = applied.stored;
     let replaced = etag::tagged(function_record(&stored.record), stored.revision);
-    let found = record_warnings::of_function(&stored.record, &body, &unknown, &shared.limits);
+    let mut found = record_warnings::of_function(&stored.record, &body, &unknown, &shared.limits);
+    found.extend(applied.notes);
     Ok(warnings::attach(replaced, found))
 }
 

@@ -353,7 +353,7 @@ fn resolve<'a>(
     Ok((target, function))
 }
 
-/// Finds the published version equivalent to a durable function's current record: the live one, or else the newest.
+/// Finds the published version equivalent to a durable function's current record: the live one, or else a recent one.
 /// Unlike the record, a version is immutable.
 fn equal_version(registry: &Registry, current: &Function) -> Option<Version> {
     let published = registry
@@ -363,7 +363,8 @@ fn equal_version(registry: &Registry, current: &Function) -> Option<Version> {
         .aliases
         .get(&live_alias())
         .and_then(|alias| alias.record.target.as_ref());
-    let newest = published.versions.keys().next_back();
+    // The newest version may be one that a deploy is still checking.
+    let newest = published.versions.keys().rev().take(2);
     let runs_alike = |version: &Version| {
         published.versions.get(version).is_some_and(|registered| {
             let record = &registered.function;

@@ -114,14 +114,14 @@ impl Capabilities for Images {
         }
     }
 
-    async fn volume_nodes(&self) -> Vec<catalog::VolumeNode> {
-        vec![catalog::VolumeNode {
+    async fn volume_nodes(&self) -> Vec<Result<catalog::VolumeNode, String>> {
+        vec![Ok(catalog::VolumeNode {
             id: "n1".parse().unwrap(),
             name: "n1".to_owned(),
             labels: [].into(),
             available_bytes: Ok(1 << 30),
             disks: Vec::new(),
-        }]
+        })]
     }
 
     fn node_capacities(&self) -> Vec<catalog::NodeCapacity> {

@@ -54,7 +54,8 @@ section! {
         /// Maximum idle connections to one peer. Beyond 64 each, all peers together keep at most twice this number,
         /// or an eighth of the open file limit.
         pub idle_connections_max: usize = 2048,
-        /// Maximum open connections from peers to this node. Further calls go to another node or get 503.
+        /// Maximum open connections from peers to this node. Further calls go to another node or get 503. The
+        /// calls of one function can use about 85% of them.
         pub peer_connections_max: usize = 4096,
     }
 }

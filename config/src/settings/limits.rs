@@ -19,7 +19,8 @@ section! {
         #[serde(with = "size")]
         pub body_max: ByteSize = ByteSize::mib(6),
         /// Maximum total size of all request bodies in flight, not counting bodies of up to 64 KiB. Further requests
-        /// get 503.
+        /// get 503. Responses that clients have not read yet can use the same amount, and then go to disk. A function that
+        /// has reached its share of either gets 429.
         #[serde(with = "size")]
         pub bodies_max: ByteSize = ByteSize::mib(512),
         /// Maximum size of the request line and all headers of a request, from 4 to 256 KiB. A request may have at most 100 headers.
@@ -42,8 +43,8 @@ section! {
         /// How long a streamed request body may stall, or fall behind a rate of 1 kB/s.
         #[serde(with = "super::duration_text")]
         pub upload_idle_timeout: Duration = Duration::from_mins(1),
-        /// Disk space for request and response bodies that wait for slow clients. A space can use half of it, a client a
-        /// quarter, and a request an eighth. The node uses less if its disk is nearly full.
+        /// Disk space for request and response bodies that wait for slow clients. A space can use half of it, a function
+        /// three eighths, a client a quarter, and a request an eighth. The node uses less if its disk is nearly full.
         #[serde(with = "size")]
         pub buffer_max: ByteSize = ByteSize::gib(8),
         /// Maximum open client WebSockets on this node, capped at 75% of `connections_max`. Further ones get 503.
@@ -53,10 +54,11 @@ section! {
         /// Time without a byte in either direction after which a WebSocket is closed.
         #[serde(with = "super::duration_text")]
         pub websocket_idle_timeout: Duration = Duration::from_mins(10),
-        /// Time for which a WebSocket, or an event stream of a domain, stays open after its node began to drain, or its instance or version was replaced.
+        /// Time for which a WebSocket, or an event stream that a client requested with GET, stays open after its node began to drain, or its instance or version was replaced.
         #[serde(with = "super::duration_text")]
         pub websocket_grace: Duration = Duration::from_secs(10),
-        /// Maximum client invocations in flight on this node. Further ones get 503.
+        /// Maximum client invocations in flight on this node. Further ones get 503. One function can use about 85%, and then
+        /// its calls get 429.
         pub in_flight_max: usize = 2048,
         /// Maximum concurrent requests per user to this node's config API, including log streams. Further ones get 429.
         /// Admins are exempt.

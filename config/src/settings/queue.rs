@@ -33,7 +33,8 @@ section! {
         pub space_share: f64 = 0.9,
         /// Maximum concurrent deliveries on this node. One function's share is up to 25% of them. It can borrow idle
         /// permits up to its slots, while 25% stay free for other functions. A webhook or cloud function borrows only up
-        /// to its `limits.concurrent`. The last 5% are reserved for spaces with no running delivery.
+        /// to its `limits.concurrent`. The last 5% are reserved for spaces with no running delivery. When another function
+        /// needs a borrowed permit, it gets it at once, and the borrower's delivery finishes in addition to this limit.
         pub permits: usize = 100,
         /// Time after which a delivery counts as lost if its task sends no heartbeat.
         #[serde(with = "super::duration_text")]

@@ -16,6 +16,7 @@ mod limits;
 
 pub use self::coding::{coding, decompress, plain};
 pub use self::limits::EdgeLimits;
+pub(crate) use self::limits::SMALL_BYTES_MAX;
 use self::limits::{BudgetExhausted, MemoryReservation};
 
 /// How much of an unwanted body is read and discarded so that the client can read the response. A larger body breaks

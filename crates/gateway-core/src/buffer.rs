@@ -8,6 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use config::Settings;
+use futures_util::{StreamExt, stream};
+use protocol::invocation::RequestChunks;
+use protocol::{Component, Effect, ErrorCode, Failure};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -134,6 +137,17 @@ impl Buffer {
         Ok((!memory.is_empty()).then(|| memory.into()))
     }
 
+    /// Streams the bytes in the queue.
+    pub fn into_stream(self) -> RequestChunks {
+        let pieces = stream::try_unfold(self, |mut buffer| async move {
+            match buffer.pop().await {
+                Ok(piece) => Ok(piece.map(|piece| (piece, buffer))),
+                Err(error) => Err(unreadable(&error)),
+            }
+        });
+        pieces.boxed()
+    }
+
     /// Lends the file to a thread that may block, and closes it there if it is empty afterwards.
     async fn on_disk<T: Send + 'static>(
         &mut self,
@@ -163,7 +177,23 @@ impl Drop for Buffer {
         if let Some(file) = self.file.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn_blocking(move || drop(file));
+            let shared = Arc::clone(&self.shared);
+            runtime.spawn(async move {
+                let _permit = shared.disk_operations.acquire().await;
+                // This fails only if the runtime is shutting down, which closes the file too.
+                let _ = tokio::task::spawn_blocking(move || drop(file)).await;
+            });
         }
     }
+}
+
+/// The failure of a body whose buffer cannot be read.
+pub fn unreadable(error: &io::Error) -> Failure {
+    let message = format!("the buffered body cannot be read from disk: {error}");
+    Failure::new(
+        ErrorCode::Internal,
+        Component::Gateway,
+        Effect::Interrupted,
+        message,
+    )
 }

@@ -308,7 +308,7 @@ impl Error {
     }
 
     /// `limits.in_flight_max` is reached.
-    pub fn in_flight(in_flight_max: usize) -> Self {
+    pub(crate) fn in_flight(in_flight_max: u64) -> Self {
         let message = format!(
             "{in_flight_max} invocations are in flight on this node (limits.in_flight_max)"
         );

@@ -22,6 +22,7 @@ use tracing::{Instrument, Span};
 use crate::answer_body::AnswerBody;
 use crate::error::{Error, ErrorFormat};
 use crate::executions::{self, AsyncOptions};
+use crate::in_flight::Requester;
 use crate::shared::GatewayState;
 use crate::spans::{note_failure, open_span};
 use crate::{access, body, headers, qualified, warnings};
@@ -64,10 +65,12 @@ pub async fn answer(
 ) -> Response<AnswerBody> {
     let fields = &parts.headers;
     let fail = |error: &Error| error.answer(ErrorFormat::Functions, id, shared.node.name());
-    // Taken before the body is read, so that an overloaded node does not buffer requests that it cannot run.
-    let Ok(_permit) = shared.in_flight.try_acquire() else {
-        body::discard(fields, body).await;
-        return fail(&Error::in_flight(shared.limits.in_flight_max));
+    let in_flight = match shared.in_flight.enter(caller.requester()) {
+        Ok(in_flight) => in_flight,
+        Err(error) => {
+            body::discard(fields, body).await;
+            return fail(&error);
+        }
     };
     let read = body::read_incoming(fields, body, &shared.limits).await;
     let mut ignored = Vec::new();
@@ -86,7 +89,17 @@ pub async fn answer(
             }
             Err(error) => return warnings::attach(fail(&error), ignored),
         };
-    let version = parsed.request.version;
+    let request = &parsed.request;
+    let assigned = shared.in_flight.assign(
+        &in_flight,
+        &request.space,
+        &request.function_id,
+        request.payload.len(),
+    );
+    if let Err(error) = assigned {
+        return warnings::attach(fail(&error), ignored);
+    }
+    let version = request.version;
     let span = open_span(shared, &mut parsed.request, fields);
     let outcome = if span.is_none() {
         shared.node.invoke(parsed.request).await
@@ -98,11 +111,12 @@ pub async fn answer(
             .await
     };
     let mut response = respond(shared, id, &outcome, &span);
+    drop(outcome);
     if parsed.qualifier.is_some() {
         qualified::set_version_header(response.headers_mut(), version);
     }
-    warnings::append(response.headers_mut(), ignored);
-    response
+    let held = shared.in_flight.hold(&in_flight, response).await;
+    warnings::attach(held.unwrap_or_else(|error| fail(&error)), ignored)
 }
 
 /// Reads a request, checks its caller, and resolves its qualifier. Also returns the options of an asynchronous one, and adds
@@ -162,6 +176,13 @@ fn resolve_version(
 }
 
 impl CallerIdentity {
+    fn requester(&self) -> Requester {
+        match self {
+            Self::Client(caller) => Requester::of(caller.as_ref()),
+            Self::Function(space, _) => Requester::of_space(space.as_str()),
+        }
+    }
+
     /// The space of a call: from its body, else from the `Space` header, else the calling function's, else the default.
     pub fn select_space(
         &self,

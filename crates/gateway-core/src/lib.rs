@@ -8,6 +8,8 @@
 //!   consistent.
 //! - Every body is read under a size limit and a timeout, so that a client cannot hold unbounded memory or stall
 //!   forever.
+//! - A call counts for its function until its response is sent ([`CallBudgets`]), so that a function that hangs or has slow
+//!   clients cannot use up what its neighbours need.
 //! - `POST /invoke` bypasses routers and middleware, because it is the warm path. `node/src/system.rs` tests its
 //!   budgets for allocations and system calls.
 //! - The APIs reach providers, stores and peers only through [`Node`], so that tests can substitute a scripted node.
@@ -24,6 +26,7 @@ pub mod executions;
 mod extract;
 pub mod handlers;
 pub mod headers;
+mod in_flight;
 pub mod invoke;
 mod machines;
 pub mod meters;
@@ -43,8 +46,9 @@ pub use answer_body::{AnswerBody, Endless, ReadDeadline};
 pub use audit::AuditNote;
 pub use error::{AwsKind, Error, ErrorFormat, OtherService};
 pub use extract::{PathParams, Query};
+pub use in_flight::{CallBudgets, InFlight, Requester};
 pub use machines::Machines;
 pub use node::Node;
 pub use release_node::ReleaseNode;
 pub use services::Services;
-pub use shared::{GatewayState, InFlight, RenderMetrics, TracePropagator};
+pub use shared::{GatewayState, RenderMetrics, TracePropagator};

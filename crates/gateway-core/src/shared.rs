@@ -17,7 +17,6 @@ use protocol::DomainName;
 use protocol::domain::pattern;
 use protocol::invocation::TraceContext;
 use releases::Releases;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Span;
@@ -26,11 +25,12 @@ use crate::body::EdgeLimits;
 use crate::buffer::Buffers;
 use crate::error::Error;
 use crate::headers;
+use crate::in_flight::CallBudgets;
 use crate::machines::Machines;
 use crate::meters::{EventMeters, InvocationMeters};
 use crate::node::Node;
 use crate::services::Services;
-use crate::shares::{ShareOwner, SharePermit, Shares};
+use crate::shares::Shares;
 
 /// Renders the metrics in the format of Prometheus.
 pub type RenderMetrics = Arc<dyn Fn() -> String + Send + Sync>;
@@ -68,8 +68,8 @@ pub struct GatewayState {
     pub webhook_origins: Vec<String>,
     /// Settings of AWS Lambda's API.
     pub lambda: LambdaSettings,
-    /// One permit for each client invocation that may be in flight.
-    pub in_flight: Semaphore,
+    /// Bounds the calls of clients, and the memory of their bodies.
+    pub in_flight: CallBudgets,
     pub propagate: Option<TracePropagator>,
     pub render_metrics: RenderMetrics,
     pub invocations: InvocationMeters,
@@ -124,30 +124,6 @@ impl GatewayState {
     /// The accounts of the cluster, unless the node has none.
     pub fn accounts(&self) -> Result<&Accounts, Error> {
         self.accounts.as_ref().ok_or_else(Error::unauthorized)
-    }
-
-    /// Takes a permit of `limits.in_flight_max`. Call it before the body is read, so that an overloaded node does not buffer
-    /// requests that it cannot run.
-    pub fn enter_in_flight(&self) -> Result<SemaphorePermit<'_>, Error> {
-        let permit = self.in_flight.try_acquire();
-        permit.map_err(|_| Error::in_flight(self.limits.in_flight_max))
-    }
-
-    /// Counts a call against its owner's share if the node is busy. Without authentication, every caller is an admin
-    /// and is exempt.
-    ///
-    /// # Errors
-    /// Fails if the owner's share, or the total for all owners, is exhausted.
-    pub fn enter_call(
-        &self,
-        holder: impl FnOnce() -> Option<ShareOwner>,
-    ) -> Result<SharePermit, Error> {
-        let is_busy = || self.in_flight.available_permits() <= self.limits.in_flight_max / 2;
-        if self.requires_token && is_busy() {
-            self.shares.calls.enter(holder())
-        } else {
-            Ok(SharePermit::default())
-        }
     }
 
     /// The origins of this node's APIs, with the host name that the client used.
@@ -238,23 +214,5 @@ impl GatewayState {
 impl fmt::Debug for GatewayState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GatewayState").finish_non_exhaustive()
-    }
-}
-
-/// An owned permit of `limits.in_flight_max`, released on drop.
-#[derive(Debug)]
-pub struct InFlight(Arc<GatewayState>);
-
-impl InFlight {
-    /// Takes over a permit of [`GatewayState::enter_in_flight`].
-    pub fn new(shared: &Arc<GatewayState>, permit: SemaphorePermit<'_>) -> Self {
-        permit.forget();
-        Self(Arc::clone(shared))
-    }
-}
-
-impl Drop for InFlight {
-    fn drop(&mut self) {
-        self.0.in_flight.add_permits(1);
     }
 }

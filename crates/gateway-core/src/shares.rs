@@ -1,5 +1,5 @@
-//! Limits each user's or space's share of the requests in progress. Admins are not counted, and some capacity is
-//! reserved for them.
+//! Limits each user's or space's share of the config requests, live streams and WebSockets. Admins are not counted, and
+//! some capacity is reserved for them.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -24,8 +24,6 @@ pub struct Shares {
     pub config: Arc<SharedLimit>,
     /// The monitor's live streams.
     pub live: Arc<SharedLimit>,
-    /// Calls that started while over half of `limits.in_flight_max` was in use. Other calls skip the cost of counting.
-    pub(crate) calls: Arc<SharedLimit>,
     /// Open WebSockets, by the space of their function.
     websockets: Arc<SharedLimit>,
     /// The number of WebSockets that completed their handshake, and so need no more file descriptors.
@@ -71,7 +69,6 @@ impl Shares {
         let connections = limits
             .connections_max
             .min(limits.connections_per_address_max);
-        let calls = limits.in_flight_max;
         let streams = monitor::STREAMS_MAX;
         Self {
             config: SharedLimit::new(
@@ -80,11 +77,6 @@ impl Shares {
                 connections / 4 * 3,
             ),
             live: SharedLimit::new("live streams", streams / 8, streams / 4 * 3),
-            calls: SharedLimit::new(
-                "calls in flight (limits.in_flight_max)",
-                calls / 4,
-                calls / 8 * 3,
-            ),
             websockets: SharedLimit::new(
                 "WebSockets (limits.websockets_per_space_max)",
                 limits.websockets_per_space_max,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use actors::calls::HttpRequest;
 use bytes::Bytes;
-use gateway_core::{Error, GatewayState, body, headers};
+use gateway_core::{Error, GatewayState, InFlight, body, headers};
 use http::header;
 use http::request::Parts;
 use protocol::event::cloudevents::{self, Mode};
@@ -20,7 +20,6 @@ mod compressed;
 pub(crate) use compressed::CompressedBody;
 
 /// A request whose body was read.
-#[derive(Clone)]
 pub(crate) struct BufferedRequest {
     pub(crate) parts: Parts,
     pub(crate) target: Target,
@@ -30,12 +29,25 @@ pub(crate) struct BufferedRequest {
     pub(crate) received_at_ms: u64,
     /// Whether the caller may run functions; a preflight comes without credentials.
     pub(crate) is_trusted: bool,
+    pub(crate) in_flight: InFlight,
 }
 
 /// Parameters by name, not decoded.
 pub(crate) type Params = Option<Vec<(String, String)>>;
 
 impl BufferedRequest {
+    /// A copy for plugins to change. Only the original counts as in flight.
+    pub(crate) fn uncounted_copy(&self) -> Self {
+        Self {
+            parts: self.parts.clone(),
+            target: self.target.clone(),
+            body: self.body.clone(),
+            compressed: self.compressed.clone(),
+            in_flight: InFlight::default(),
+            ..*self
+        }
+    }
+
     /// The chain of calls and events behind the request, if a function sent it.
     pub(crate) fn chain(&self) -> Option<Arc<Chain>> {
         self.parts.extensions.get().cloned()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use actors::calls::HttpRequest;
 use actors::invoker::{self, CompletedInvocation, FailedInvocation};
-use gateway_core::{Error, GatewayState, spans};
+use gateway_core::{Error, GatewayState, InFlight, spans};
 use http::HeaderMap;
 use protocol::event::EncodedEvent;
 use protocol::invocation::{Body, Chain, TraceContext};
@@ -20,6 +20,8 @@ pub(crate) mod streamed;
 pub(crate) struct FunctionCall<'a> {
     pub(crate) shared: &'a GatewayState,
     pub(crate) id: &'a InvocationId,
+    /// Counts the client's request.
+    pub(crate) in_flight: &'a InFlight,
     /// The headers of the client's request, for its trace context.
     pub(crate) fields: &'a HeaderMap,
     pub(crate) cause: Cause<'a>,
@@ -82,6 +84,7 @@ impl FunctionCall<'_> {
         encoded: EncodedEvent,
         http: Option<HttpRequest<'_>>,
     ) -> Result<CompletedInvocation, Error> {
+        self.admit(&encoded)?;
         let emitter = &self.shared.emitter;
         if let Some(event) = self.cause.event() {
             emitter.invoking(self.space, self.function_id, event);
@@ -115,7 +118,17 @@ impl FunctionCall<'_> {
         Error::function_call(failed)
     }
 
-    /// Calls the function without notifying anybody.
+    /// Counts the client's request for the function.
+    ///
+    /// # Errors
+    /// Fails if the function has reached its share of this node.
+    pub(crate) fn admit(&self, encoded: &EncodedEvent) -> Result<(), Error> {
+        let budgets = &self.shared.in_flight;
+        let payload_bytes = encoded.payload.len();
+        budgets.assign(self.in_flight, self.space, self.function_id, payload_bytes)
+    }
+
+    /// Calls the function without notifying anybody. Call [`Self::admit`] first.
     pub(crate) async fn invoke(
         &self,
         encoded: EncodedEvent,

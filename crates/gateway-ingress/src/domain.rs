@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use catalog::registry::HostDomains;
 use gateway_core::client::Client;
-use gateway_core::{AnswerBody, Error, GatewayState, body, headers, qualified};
+use gateway_core::{AnswerBody, Error, GatewayState, InFlight, body, headers, qualified};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use http1::server::Incoming;
@@ -180,6 +180,7 @@ pub async fn answer_domain(
     };
     let credentials = jwt::CredentialPolicy::of(jwt, &parts.headers);
     let compression = domain.compress.then(|| Compression::prepare(&mut parts));
+    let mut in_flight = InFlight::default();
     let mut answered = if callee.function.event_format() == EventFormat::Raw {
         let authorization = callee.admitted.json();
         let target = ProxyTarget {
@@ -195,9 +196,17 @@ pub async fn answer_domain(
             begun: callee.admitted.begun,
             authorization: authorization.as_deref(),
         };
-        proxy::forward(shared, id, &parts, body, target).await
+        proxy::forward(shared, id, &parts, body, target, &mut in_flight).await
     } else {
-        Box::pin(buffered::answer(shared, id, &callee, parts, body)).await
+        Box::pin(buffered::answer(
+            shared,
+            id,
+            &callee,
+            parts,
+            body,
+            &mut in_flight,
+        ))
+        .await
     };
     shared.events.processed_http(&domain.space);
     if let Some(policy) = credentials {
@@ -206,7 +215,7 @@ pub async fn answer_domain(
     if let (Some(compression), Ok(response)) = (compression, &mut answered) {
         Box::pin(compression.apply(response)).await;
     }
-    answered
+    shared.in_flight.hold(&in_flight, answered?).await
 }
 
 /// Responds to the requests that must not reach the function.
@@ -313,7 +322,9 @@ impl<'a> Callee<'a> {
         authorizer: &FunctionId,
         parts: &Parts,
     ) -> Result<AuthorizedCaller, Error> {
-        let _permit = shared.enter_in_flight()?;
+        let in_flight = shared
+            .in_flight
+            .enter_function(&self.domain.space, authorizer)?;
         let begun = Instant::now();
         let arrival = BufferedRequest {
             target: Target::read(parts)?,
@@ -322,6 +333,7 @@ impl<'a> Callee<'a> {
             compressed: None,
             received_at_ms: now_ms(),
             is_trusted: true,
+            in_flight,
         };
         let mut event = Event {
             event_type: HTTP_REQUEST.to_owned(),

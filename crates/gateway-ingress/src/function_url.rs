@@ -3,17 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gateway_core::{AnswerBody, Error, GatewayState, headers};
+use gateway_core::{AnswerBody, Error, GatewayState, InFlight, headers};
 use http::request::Parts;
 use http::{HeaderMap, Response, header};
 use protocol::event::lambda_proxy::IamCaller;
 use protocol::function_url::URL_ID_LEN;
 use protocol::{FunctionUrl, InvocationId};
 use support::clock::now_ms;
-use tokio::sync::SemaphorePermit;
 
 use crate::arrival::{BufferedRequest, CompressedBody};
-use crate::call::streamed;
 use crate::dispatch::Kind;
 use crate::target::Target;
 
@@ -55,17 +53,16 @@ impl UrlLookup {
 
 /// An admitted request to a function URL.
 #[derive(Debug)]
-pub struct UrlCall<'a> {
+pub struct UrlCall {
     pub url: Arc<FunctionUrl>,
     pub target: Target,
     pub body: Bytes,
     /// `None` if the URL is public.
     pub caller: Option<IamCaller>,
-    /// The request's permit of `limits.in_flight_max`.
-    pub permit: SemaphorePermit<'a>,
+    pub in_flight: InFlight,
 }
 
-impl UrlCall<'_> {
+impl UrlCall {
     /// Calls the function.
     ///
     /// # Errors
@@ -76,7 +73,7 @@ impl UrlCall<'_> {
         id: &InvocationId,
         parts: Parts,
     ) -> Result<Response<AnswerBody>, Error> {
-        let arrival = BufferedRequest {
+        let mut arrival = BufferedRequest {
             compressed: CompressedBody::read(
                 &Kind::Http,
                 &parts.headers,
@@ -88,12 +85,13 @@ impl UrlCall<'_> {
             body: self.body,
             received_at_ms: now_ms(),
             is_trusted: true,
+            in_flight: self.in_flight,
         };
         shared.events.received_http.increment(1);
-        let answered = call::run(shared, id, &self.url, arrival, self.caller.as_ref()).await;
+        let answered = call::run(shared, id, &self.url, &mut arrival, self.caller.as_ref()).await;
         shared.events.processed(self.url.space.as_str(), "http");
         let response = answered.map_err(Error::bad_gateway)?;
-        Ok(response.map(|body| streamed::hold(body, shared, self.permit)))
+        shared.in_flight.hold(&arrival.in_flight, response).await
     }
 }
 

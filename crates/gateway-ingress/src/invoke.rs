@@ -74,6 +74,7 @@ async fn run(
     let call = FunctionCall {
         shared,
         id,
+        in_flight: &arrival.in_flight,
         fields,
         cause: Cause::Event(&event),
         space,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use gateway_core::access::named_space;
 use gateway_core::invoke::CallerIdentity;
-use gateway_core::{AnswerBody, Error, GatewayState, body, headers, qualified};
+use gateway_core::{AnswerBody, Error, GatewayState, InFlight, body, headers, qualified};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, Uri, header};
 use http1::server::Incoming;
@@ -106,14 +106,16 @@ pub async fn answer(
             body = bytes::Bytes::from_static(b"{}").into();
         }
     }
-    let mut response = proxy::forward(shared, id, &parts, body, callee.target()).await?;
+    let mut in_flight = InFlight::default();
+    let mut response =
+        proxy::forward(shared, id, &parts, body, callee.target(), &mut in_flight).await?;
     let fields = response.headers_mut();
     let policy = HeaderValue::from_static("sandbox; default-src 'none'; frame-ancestors 'none'");
     fields.insert(header::CONTENT_SECURITY_POLICY, policy);
     if callee.qualifier.is_some() {
         qualified::set_version_header(fields, callee.version);
     }
-    Ok(response)
+    shared.in_flight.hold(&in_flight, response).await
 }
 
 /// Removes `/function/NAME` from the request's target, and returns the name. The rest is not decoded.

@@ -113,7 +113,7 @@ pub(crate) async fn run_invoking_plugins(
             changed: None,
         };
     }
-    let mut changed = Box::new((arrival.clone(), event.clone()));
+    let mut changed = Box::new((arrival.uncounted_copy(), event.clone()));
     let (arrival, event) = &mut *changed;
     let about = SystemEventDetails::invoking(space, function_id);
     let outcome = match event.event_type.as_str() {

@@ -8,16 +8,15 @@ use actors::invoker::{self, CompletedInvocation};
 use bytes::Bytes;
 use gateway_core::buffer::BufferOwner;
 use gateway_core::client::Client;
-use gateway_core::{AnswerBody, Error, GatewayState, body, headers, spans};
+use gateway_core::{AnswerBody, Error, GatewayState, InFlight, body, headers, spans};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Method, Response, header};
 use http1::server::{FieldLines, Incoming};
 use protocol::function::Contract;
 use protocol::invocation::{AnswerRule, Call, RequestStream, TraceContext};
-use protocol::{Function, InvocationId, Space};
+use protocol::{Function, FunctionId, InvocationId, Space};
 use tracing::Instrument;
 
-use crate::call::streamed;
 use crate::request_headers::passed_headers;
 
 mod answer;
@@ -45,19 +44,24 @@ struct ProxyRequest<'a> {
     id: &'a InvocationId,
     parts: &'a Parts,
     target: &'a ProxyTarget<'a>,
+    in_flight: &'a InFlight,
     /// Whether the request has already passed the function's rate limits.
     is_rate_counted: bool,
 }
 
-/// Proxies a request to a function. Acquires the in-flight permit, and discards the body if none is free.
+/// Proxies a request to a function. Leaves the permit for the response in `in_flight`, and discards the body if it gets none.
 pub(crate) async fn forward(
     shared: &Arc<GatewayState>,
     id: &InvocationId,
     parts: &Parts,
     mut body: Incoming,
     target: ProxyTarget<'_>,
+    in_flight: &mut InFlight,
 ) -> Result<Response<AnswerBody>, Error> {
-    let permit = match shared.enter_in_flight() {
+    *in_flight = match shared
+        .in_flight
+        .enter_function(target.space, target.function_id)
+    {
         Ok(permit) => permit,
         Err(error) => {
             Box::pin(body::discard(&parts.headers, &mut body)).await;
@@ -69,28 +73,20 @@ pub(crate) async fn forward(
         id,
         parts,
         target: &target,
+        in_flight,
         is_rate_counted: false,
     };
     let length = body.length();
-    let response = if length == Some(0) && is_handshake(parts) {
-        let response = Box::pin(websocket::forward(&request)).await?;
-        // An open WebSocket has a permit of its own.
-        if response.status().is_informational() {
-            return Ok(response);
-        }
-        response
+    if length == Some(0) && is_handshake(parts) {
+        Box::pin(websocket::forward(&request)).await
     } else if let Some(function) = request.upload_target(length) {
-        Box::pin(upload::forward(&request, body, &function)).await?
+        Box::pin(upload::forward(&request, body, &function)).await
     } else {
         let payload = body::read_incoming(&parts.headers, &mut body, &shared.limits).await?;
         let payload = request.decompressed(payload)?;
         let completed = request.invoke(payload, None).await?;
-        answer::response(&request, completed)?
-    };
-    if matches!(response.body(), AnswerBody::Stream(_)) {
-        return Ok(response.map(|body| streamed::hold(body, shared, permit)));
+        answer::response(&request, completed)
     }
-    Ok(response)
 }
 
 impl ProxyRequest<'_> {
@@ -106,9 +102,9 @@ impl ProxyRequest<'_> {
         (self.shared).description_for_visitor(fields, completed, self.target.has_debug_headers())
     }
 
-    /// The space and the client that this request's buffers count against.
+    /// The function and the client that this request's buffers count against.
     fn buffer_owner(&self) -> BufferOwner {
-        buffer_owner(self.target.space, self.parts)
+        buffer_owner(self.target.space, self.target.function_id, self.parts)
     }
 
     /// The largest body that is sent as a payload.
@@ -146,6 +142,12 @@ impl ProxyRequest<'_> {
     ) -> Result<CompletedInvocation, Error> {
         let shared = self.shared;
         let target = self.target;
+        shared.in_flight.assign(
+            self.in_flight,
+            target.space,
+            target.function_id,
+            payload.len(),
+        )?;
         let fields = &self.parts.headers;
         let content_type = fields.get(header::CONTENT_TYPE);
         let content_type = content_type.and_then(|value| value.to_str().ok());
@@ -231,10 +233,14 @@ impl ProxyRequest<'_> {
     }
 }
 
-/// The owner of the buffers of a request to a function of this space.
-pub(crate) fn buffer_owner(space: &Space, parts: &Parts) -> BufferOwner {
+/// The owner of the buffers of a request to a function.
+pub(crate) fn buffer_owner(space: &Space, id: &FunctionId, parts: &Parts) -> BufferOwner {
     let client = parts.extensions.get::<Client>();
-    BufferOwner::new(space.clone(), client.map(|client| client.address))
+    BufferOwner::new(
+        space.clone(),
+        id.clone(),
+        client.map(|client| client.address),
+    )
 }
 
 /// Whether a function is a web server that a node runs.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gateway_core::access::named_space;
-use gateway_core::{AnswerBody, Error, ErrorFormat, GatewayState, body};
+use gateway_core::{AnswerBody, Error, ErrorFormat, GatewayState, Requester, body};
 use http::request::Parts;
 use http::{HeaderMap, Method, Response};
 use http1::server::Incoming;
@@ -12,7 +12,6 @@ use protocol::event::cloudevents::Mode;
 use support::clock::now_ms;
 
 use crate::arrival::{BufferedRequest, CompressedBody};
-use crate::call::streamed;
 use crate::dispatch::{self, Kind};
 use crate::target::Target;
 use crate::typed::{self, TypedRequest};
@@ -25,6 +24,7 @@ pub async fn answer(
     parts: Parts,
     mut body: Incoming,
     is_trusted: bool,
+    requester: Requester,
 ) -> Response<AnswerBody> {
     // Only a preflight is served without a credential, since it runs no function.
     if !is_trusted && cors::preflight_method(&parts.method, &parts.headers).is_none() {
@@ -45,7 +45,7 @@ pub async fn answer(
         }
     };
     let answered = match kind {
-        Ok(kind) => read_and_answer(shared, id, parts, body, kind, is_trusted).await,
+        Ok(kind) => read_and_answer(shared, id, parts, body, kind, is_trusted, requester).await,
         Err(error) => {
             body::discard(&parts.headers, &mut body).await;
             Err(Error::invalid(error.to_string()))
@@ -77,10 +77,11 @@ async fn read_and_answer(
     mut body: Incoming,
     kind: Kind,
     is_trusted: bool,
+    requester: Requester,
 ) -> Result<Response<AnswerBody>, Error> {
-    let admission =
-        check_head(&parts, &kind).and_then(|target| Ok((target, shared.enter_in_flight()?)));
-    let (target, permit) = match admission {
+    let admission = check_head(&parts, &kind)
+        .and_then(|target| Ok((target, shared.in_flight.enter(requester)?)));
+    let (target, in_flight) = match admission {
         Ok(admitted) => admitted,
         Err(error) => {
             body::discard(&parts.headers, &mut body).await;
@@ -97,22 +98,20 @@ async fn read_and_answer(
         compressed,
         received_at_ms,
         is_trusted,
+        in_flight,
     };
     let answered = match kind {
         Kind::Custom(name) => Box::pin(custom::answer(shared, id, &arrival, name)).await,
         Kind::CloudEvents(mode) => {
             Box::pin(custom::answer_cloud_events(shared, id, &arrival, mode)).await
         }
-        Kind::HttpOrTyped(mode) => Box::pin(answer_typed(shared, id, arrival, mode)).await,
-        Kind::HttpOrCloudEvents(mode) => Box::pin(answer_on_route(shared, id, arrival, mode)).await,
+        Kind::HttpOrTyped(mode) => Box::pin(answer_typed(shared, id, &mut arrival, mode)).await,
+        Kind::HttpOrCloudEvents(mode) => {
+            Box::pin(answer_on_route(shared, id, &mut arrival, mode)).await
+        }
         Kind::CustomPreflight | Kind::Http => http_event::answer(shared, id, &mut arrival).await,
     };
-    match answered {
-        Ok(answer) if matches!(answer.body(), AnswerBody::Stream(_)) => {
-            Ok(answer.map(|body| streamed::hold(body, shared, permit)))
-        }
-        answered => answered,
-    }
+    shared.in_flight.hold(&arrival.in_flight, answered?).await
 }
 
 /// Handles an event whose method only typed subscriptions accept. Without such a subscription, treats it as a plain
@@ -120,23 +119,23 @@ async fn read_and_answer(
 async fn answer_typed(
     shared: &GatewayState,
     id: &InvocationId,
-    mut arrival: BufferedRequest,
+    arrival: &mut BufferedRequest,
     mode: Mode,
 ) -> Result<Response<AnswerBody>, Error> {
     let space = named_space(&arrival.parts.headers)?;
     let registry = shared.node.registry();
-    let typed_request = TypedRequest::new(shared, id, &arrival, &registry, space.as_ref());
-    let event = typed::parse_cloud_event(&arrival, mode);
+    let typed_request = TypedRequest::new(shared, id, arrival, &registry, space.as_ref());
+    let event = typed::parse_cloud_event(arrival, mode);
     match event.filter(|event| typed_request.has_subscribers(event)) {
         Some(event) => {
             let fields = cors::of_typed(&*shared.node, &arrival.parts);
-            let mut answer = custom::handle_event(shared, id, &arrival, event)
+            let mut answer = custom::handle_event(shared, id, arrival, event)
                 .await
                 .map_err(|error| error.with_fields(fields.clone()))?;
             answer.headers_mut().extend(fields);
             Ok(answer)
         }
-        None => http_event::answer(shared, id, &mut arrival).await,
+        None => http_event::answer(shared, id, arrival).await,
     }
 }
 
@@ -144,17 +143,17 @@ async fn answer_typed(
 async fn answer_on_route(
     shared: &GatewayState,
     id: &InvocationId,
-    mut arrival: BufferedRequest,
+    arrival: &mut BufferedRequest,
     mode: Mode,
 ) -> Result<Response<AnswerBody>, Error> {
-    if !precedence::carries_subscribed_event(shared, &arrival, mode) {
+    if !precedence::carries_subscribed_event(shared, arrival, mode) {
         let fields = &arrival.parts.headers;
         let body = &arrival.body;
         arrival.compressed = CompressedBody::read(&Kind::Http, fields, body, &shared.limits);
-        return http_event::answer(shared, id, &mut arrival).await;
+        return http_event::answer(shared, id, arrival).await;
     }
     let fields = cors::of_custom(&*shared.node, &arrival.parts);
-    let mut answer = custom::answer_cloud_events(shared, id, &arrival, mode)
+    let mut answer = custom::answer_cloud_events(shared, id, arrival, mode)
         .await
         .map_err(|error| error.with_fields(fields.clone()))?;
     answer.headers_mut().extend(fields);

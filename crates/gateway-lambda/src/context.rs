@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use accounts::{Caller, Scope};
+use axum::body::{Body, Bytes};
 use axum::extract::FromRequestParts;
 use catalog::Catalog;
-use gateway_core::{Error, GatewayState, InFlight, access};
+use gateway_core::{AnswerBody, Error, GatewayState, InFlight, access};
 use http::request::Parts;
+use protocol::invocation::Body as ReplyBody;
 use protocol::{FunctionId, InvocationId, Space};
 
 /// The authenticated caller of an operation.
@@ -19,7 +21,7 @@ pub struct LambdaCaller {
     pub sender: Option<FunctionId>,
     /// Counts the request until its operation finishes. Checkpoints are exempt, because callers that hold permits wait
     /// for them.
-    pub in_flight: Option<InFlight>,
+    pub in_flight: InFlight,
 }
 
 /// The request context that every operation needs.
@@ -35,7 +37,7 @@ pub(crate) struct Context {
     /// The function of the instance that sent the request to the inner listener.
     pub(crate) sender: Option<FunctionId>,
     /// Released when the last clone of the context is dropped.
-    _in_flight: Option<Arc<InFlight>>,
+    in_flight: Arc<InFlight>,
 }
 
 impl Context {
@@ -59,12 +61,29 @@ impl Context {
             account_id: settings.account_id.as_str().into(),
             caller: verified.caller,
             sender: verified.sender,
-            _in_flight: verified.in_flight.map(Arc::new),
+            in_flight: Arc::new(verified.in_flight),
         }
     }
 
     pub(crate) fn catalog(&self) -> &Catalog {
         self.shared.catalog()
+    }
+
+    /// Counts the request for the function whose result it will wait for.
+    pub(crate) fn admit_call(&self, id: &FunctionId, payload: &[u8]) -> Result<(), Error> {
+        let budgets = &self.shared.in_flight;
+        budgets.assign(&self.in_flight, &self.space, id, payload.len())
+    }
+
+    /// Counts a function's result until it has been sent.
+    pub(crate) async fn hold_result(&self, result: Bytes) -> Result<ReplyBody, Error> {
+        let budgets = &self.shared.in_flight;
+        budgets.hold_result(&self.in_flight, result).await
+    }
+
+    /// Like [`Self::hold_result`], for a result that is the whole body of the response.
+    pub(crate) async fn result_body(&self, result: Bytes) -> Result<Body, Error> {
+        Ok(Body::new(AnswerBody::from(self.hold_result(result).await?)))
     }
 
     /// The maximum number of items on a page.

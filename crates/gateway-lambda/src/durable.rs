@@ -150,7 +150,7 @@ pub(crate) async fn invoke(
             });
         answer.insert(EXECUTED_VERSION, version);
         *response.body_mut() = if head.status == Status::Succeeded {
-            outcome.result_json().into()
+            context.result_body(outcome.result_json()).await?
         } else {
             answer.insert(FUNCTION_ERROR, HeaderValue::from_static("Unhandled"));
             outcome.error.unwrap_or_default().to_runtime_json().into()

@@ -129,6 +129,9 @@ pub(crate) async fn invoke(
     if !called.function.is_durable() {
         durable::require_no_name(&fields)?;
     }
+    if kind == Kind::RequestResponse {
+        context.admit_call(&named.id, &request.payload)?;
+    }
     match kind {
         Kind::DryRun => Ok(dry_run_answer()),
         _ if called.function.is_durable() => {
@@ -384,7 +387,7 @@ async fn run(
             shared.describe(&mut fields, &completed);
             Ok(unhandled(fields, answer_too_large(shared).to_string()))
         }
-        Ok(completed) => Ok(succeeded(shared, completed)),
+        Ok(completed) => succeeded(context, completed).await,
         Err(failed) => failure(context, *failed, is_lambda),
     }
 }
@@ -404,9 +407,9 @@ fn answer_too_large(shared: &GatewayState) -> serde_json::Value {
     })
 }
 
-fn succeeded(shared: &GatewayState, completed: CompletedInvocation) -> Response {
+async fn succeeded(context: &Context, completed: CompletedInvocation) -> Result<Response, Error> {
     let mut fields = HeaderMap::new();
-    shared.describe(&mut fields, &completed);
+    context.shared.describe(&mut fields, &completed);
     let Reply {
         content_type,
         headers,
@@ -420,11 +423,8 @@ fn succeeded(shared: &GatewayState, completed: CompletedInvocation) -> Response 
     }
     let content_type = content_type.as_deref().map(headers::text);
     let content_type = content_type.unwrap_or(headers::JSON);
-    answer(
-        fields,
-        content_type,
-        Body::from(body.expect_whole().clone()),
-    )
+    let body = context.result_body(body.expect_whole().clone()).await?;
+    Ok(answer(fields, content_type, body))
 }
 
 /// Responds to a failed call. As on AWS, a failure of the function itself returns 200; other failures are service

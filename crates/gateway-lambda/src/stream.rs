@@ -83,6 +83,7 @@ pub(crate) async fn invoke(
     if is_dry {
         return Ok(invoke::dry_run_answer());
     }
+    context.admit_call(&named.id, &request.payload)?;
     let call = request.call.take().map(Arc::unwrap_or_clone);
     let is_lambda = call.is_some();
     request.call = Some(Arc::new(Call {
@@ -123,6 +124,10 @@ pub(crate) async fn invoke(
                             format!("the function responded with status {}", reply.status);
                         ("Function.Failed".to_owned(), message)
                     });
+                    let body = match body {
+                        ReplyBody::Whole(result) => end.context.hold_result(result).await?,
+                        stream @ ReplyBody::Stream(_) => stream,
+                    };
                     frames(body, failed, end)
                 }
             }
@@ -220,8 +225,16 @@ fn frames(body: ReplyBody, failed: Option<(String, String)>, end: FinalFrame) ->
     let state = (StreamState::Pieces(body, failed), end);
     Body::from_stream(stream::unfold(state, |(rest, end)| async move {
         let (frames, rest) = match rest {
-            StreamState::Pieces(ReplyBody::Whole(body), failed) => {
-                (chunks(&body), StreamState::End(failed))
+            StreamState::Pieces(ReplyBody::Whole(body), failed) if body.is_empty() => {
+                (Bytes::new(), StreamState::End(failed))
+            }
+            // The body counts towards the node's memory until its last chunk has been taken.
+            StreamState::Pieces(ReplyBody::Whole(mut body), failed) => {
+                let piece = body.split_to(body.len().min(CHUNK_BYTES_MAX));
+                (
+                    chunks(&piece),
+                    StreamState::Pieces(ReplyBody::Whole(body), failed),
+                )
             }
             StreamState::Pieces(ReplyBody::Stream(mut pieces), failed) => match pieces.next().await
             {

@@ -3,14 +3,14 @@
 //!
 //! | entry point | credential | checks, in this order |
 //! |---|---|---|
-//! | client | bearer token | Origin, Host, token, access, drain, quota, share |
+//! | client | bearer token | Origin, Host, token, access, drain, quota, share of the config API |
 //! | plain URL | bearer token | the page that sent it, and then those of a client |
-//! | instance | its token and address | token, address, space, share |
-//! | endpoint of a durable instance | the key in its path, and its address | key, address, operation, in flight, share, body |
-//! | Lambda's API | signature or bearer token | Origin, in flight, Host, key, body, signature, access, share, quota |
-//! | function URL | none, signature or bearer token | URL, share, path, in flight, Host, key, body, signature, access, quota |
-//! | route with `jwt` | token of its issuer | drain, share, token |
-//! | domain | none | challenge, redirect, path, share |
+//! | instance | its token and address | token, address, space |
+//! | endpoint of a durable instance | the key in its path, and its address | key, address, operation, in flight, body |
+//! | Lambda's API | signature or bearer token | Origin, in flight, Host, key, body, signature, access, in flight, quota |
+//! | function URL | none, signature or bearer token | URL, path, in flight, Host, key, body, signature, access, quota |
+//! | route with `jwt` | token of its issuer | drain, token |
+//! | domain | none | challenge, redirect, path |
 //!
 //! The Host is checked only without auth, and so is the local user who requests a change. Handlers check a space that the body names, the token of a download, and the JWT of
 //! a domain.
@@ -24,7 +24,7 @@ use catalog::quotas::QuotaPermit;
 use config::settings::Secret;
 use gateway_core::invoke::{self, CallerIdentity, batch};
 use gateway_core::shares::{ShareOwner, SharePermit};
-use gateway_core::{AnswerBody, Error, GatewayState, InFlight, body, headers};
+use gateway_core::{AnswerBody, Error, GatewayState, Requester, body, headers};
 use gateway_ingress::{DomainLookup, JwtRoute, Target, UrlCall, UrlLookup, plain_url};
 use gateway_lambda::{self, DurableOperation, LambdaCaller};
 use http::request::Parts;
@@ -88,7 +88,7 @@ pub(crate) enum EntryPoint<'a> {
 }
 
 /// The handler for an admitted request, with the caller details that it needs.
-pub(crate) enum Destination<'a> {
+pub(crate) enum Destination {
     /// The preflight of an allowed origin.
     Preflight,
     Invoke(CallerIdentity),
@@ -97,13 +97,14 @@ pub(crate) enum Destination<'a> {
     /// The events API. A request that is not trusted may run no function.
     Events {
         is_trusted: bool,
+        requester: Requester,
     },
     /// The listener's router; without a caller if the path needs none.
     Router(Option<Caller>),
     /// An operation of Lambda's API, with its body.
     Lambda(Box<(LambdaCaller, Bytes)>),
     UrlPreflight,
-    FunctionUrl(Box<UrlCall<'a>>),
+    FunctionUrl(Box<UrlCall>),
     Domain(Arc<Domain>),
     /// A response that the node generates for a domain: an ACME challenge or a redirect.
     Answered(Box<Response<AnswerBody>>),
@@ -115,6 +116,7 @@ pub(crate) struct Admission {
     /// The allowed origin of the page that sent the request.
     pub(crate) origin: Option<HeaderValue>,
     pub(crate) quota: QuotaPermit,
+    /// The caller's share of the requests to the config API.
     pub(crate) share: SharePermit,
     /// The access that a streamed response needs.
     pub(crate) grant: Option<Grant>,
@@ -174,7 +176,7 @@ impl Guard {
         parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
-    ) -> Result<Destination<'_>, Error> {
+    ) -> Result<Destination, Error> {
         // Boxed, to keep the future of the warm path small.
         match entry_point {
             EntryPoint::Invoke => {
@@ -187,7 +189,7 @@ impl Guard {
                     .await
             }
             EntryPoint::Instance(callers, from, api) => {
-                Box::pin(self.admit_instance(*callers, *from, *api, parts, admission)).await
+                Box::pin(self.admit_instance(*callers, *from, *api, parts)).await
             }
             EntryPoint::InstanceEndpoint(callers, from) => {
                 Box::pin(self.admit_endpoint((*callers, *from), parts, body, admission)).await
@@ -200,7 +202,7 @@ impl Guard {
                 Box::pin(self.admit_url(lookup, parts, body, admission)).await
             }
             EntryPoint::Domain(listener, Some(lookup)) => {
-                self.admit_domain(*listener, lookup, parts, admission).await
+                self.admit_domain(*listener, lookup, parts).await
             }
             EntryPoint::Domain(_, None) if self.shared.node.registry().is_loaded => {
                 Err(Error::plain_not_found())
@@ -216,20 +218,21 @@ impl Guard {
         client: &SocketAddr,
         parts: &mut Parts,
         admission: &mut Admission,
-    ) -> Result<Destination<'_>, Error> {
+    ) -> Result<Destination, Error> {
         let is_event = listener == Listener::Events;
         if is_event && let Some(route) = JwtRoute::of(&self.shared, parts) {
             if self.shared.closing.is_cancelled() {
                 return Err(Error::draining());
             }
-            admission.share = self
-                .shared
-                .enter_call(|| Some(ShareOwner::Space(route.space().to_string())))?;
+            let requester = Requester::of_space(route.space().as_str());
             if route.has_token_location() {
                 self.remove_credential(&mut parts.headers);
             }
             route.admit(&self.shared, parts).await?;
-            return Ok(Destination::Events { is_trusted: true });
+            return Ok(Destination::Events {
+                is_trusted: true,
+                requester,
+            });
         }
         admission.origin = self.origin(listener, &parts.headers)?.cloned();
         let is_preflight = (admission.origin.is_some() || is_event)
@@ -258,12 +261,17 @@ impl Guard {
         if let Some(caller) = &caller {
             admission.quota = self.count(caller).await?;
         }
-        if !is_preflight {
-            admission.share = self.enter_share(listener, caller.as_ref(), &parts.headers)?;
+        if listener == Listener::Config && !is_preflight {
+            let owner = caller.as_ref().and_then(ShareOwner::of);
+            admission.share = self.shared.shares.config.enter(owner)?;
         }
         Ok(if is_event {
             let is_trusted = !is_preflight || !self.shared.requires_token;
-            Destination::Events { is_trusted }
+            let requester = self.event_requester(caller.as_ref(), &parts.headers);
+            Destination::Events {
+                is_trusted,
+                requester,
+            }
         } else if is_preflight {
             Destination::Preflight
         } else if is_invoke {
@@ -283,7 +291,7 @@ impl Guard {
         &self,
         parts: &mut Parts,
         admission: &mut Admission,
-    ) -> Result<Destination<'_>, Error> {
+    ) -> Result<Destination, Error> {
         let listener = Listener::Functions;
         plain_url::reject_pages(&parts.headers)?;
         self.origin(listener, &parts.headers)?;
@@ -298,7 +306,6 @@ impl Guard {
         if let Some(caller) = &caller {
             admission.quota = self.count(caller).await?;
         }
-        admission.share = self.enter_share(listener, caller.as_ref(), &parts.headers)?;
         Ok(Destination::PlainUrl(CallerIdentity::Client(caller)))
     }
 
@@ -309,8 +316,7 @@ impl Guard {
         from: IpAddr,
         api: InnerApi,
         parts: &mut Parts,
-        admission: &mut Admission,
-    ) -> Result<Destination<'_>, Error> {
+    ) -> Result<Destination, Error> {
         let instance = instances::identify(callers, &parts.headers, from).await?;
         let space = instance.space.clone();
         let chain = instance.into_chain(&self.shared.node.registry());
@@ -324,8 +330,6 @@ impl Guard {
         if api == InnerApi::Events {
             instances::prepare_headers(&mut parts.headers, &space, is_confined)?;
         }
-        let holder = || Some(ShareOwner::Space(space.to_string()));
-        admission.share = self.shared.enter_call(holder)?;
         let chain = chain.map(Arc::new);
         if api == InnerApi::Functions && parts.uri.path() == invoke::PATH {
             return Ok(Destination::Invoke(CallerIdentity::Function(space, chain)));
@@ -343,7 +347,10 @@ impl Guard {
             parts.extensions.insert(chain);
         }
         Ok(match api {
-            InnerApi::Events => Destination::Events { is_trusted: true },
+            InnerApi::Events => Destination::Events {
+                is_trusted: true,
+                requester: Requester::of_space(space.as_str()),
+            },
             InnerApi::Functions if is_confined => {
                 Destination::Router(Some(Caller::instance(space)))
             }
@@ -358,13 +365,13 @@ impl Guard {
         parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
-    ) -> Result<Destination<'_>, Error> {
+    ) -> Result<Destination, Error> {
         let shared = &self.shared;
         admission.origin = self.origin(Listener::Functions, &parts.headers)?.cloned();
         if admission.origin.is_some() && headers::is_preflight(&parts.method, &parts.headers) {
             return Ok(Destination::Preflight);
         }
-        let in_flight = InFlight::new(shared, shared.enter_in_flight()?);
+        let in_flight = shared.in_flight.enter(Requester::unverified())?;
         let unverified = self.enter(parts).await?;
         admission.is_body_read = true;
         let body = gateway_lambda::read_body(shared, parts, body).await?;
@@ -374,7 +381,9 @@ impl Guard {
         if self.is_local_change(listener, parts) {
             Box::pin(self.admit_local_change(listener, client, parts, Some(&body))).await?;
         }
-        admission.share = shared.enter_call(|| ShareOwner::of(&caller))?;
+        shared
+            .in_flight
+            .assign_requester(&in_flight, Requester::of(Some(&caller)))?;
         admission.quota = self.count(&caller).await?;
         // No other operation streams.
         if parts.uri.path().contains("/response-streaming-invocations") {
@@ -385,7 +394,7 @@ impl Guard {
             caller,
             region,
             sender: None,
-            in_flight: Some(in_flight),
+            in_flight,
         };
         Ok(Destination::Lambda(Box::new((caller, body))))
     }
@@ -396,15 +405,16 @@ impl Guard {
         parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
-    ) -> Result<Destination<'_>, Error> {
+    ) -> Result<Destination, Error> {
         let shared = &self.shared;
         let url = lookup.url.clone()?;
         if lookup.is_preflight {
             return Ok(Destination::UrlPreflight);
         }
-        let share = shared.enter_call(|| Some(ShareOwner::Space(url.space.to_string())))?;
         let target = Target::read(parts)?;
-        let permit = shared.enter_in_flight()?;
+        let in_flight = shared
+            .in_flight
+            .enter_function(&url.space, &url.function_id)?;
         let unverified = match url.auth_type {
             AuthType::None if shared.lambda.public_urls => None,
             AuthType::None => return Err(Error::url_forbidden()),
@@ -421,14 +431,12 @@ impl Guard {
             admission.quota = self.count(&verified).await?;
             caller = Some(identity);
         }
-        // Set last, so that a rejected request holds no share while its body is discarded.
-        admission.share = share;
         let call = UrlCall {
             url,
             target,
             body,
             caller,
-            permit,
+            in_flight,
         };
         Ok(Destination::FunctionUrl(Box::new(call)))
     }
@@ -439,8 +447,7 @@ impl Guard {
         listener: Listener,
         lookup: &DomainLookup,
         parts: &Parts,
-        admission: &mut Admission,
-    ) -> Result<Destination<'_>, Error> {
+    ) -> Result<Destination, Error> {
         let shared = &self.shared;
         if let Some(token) = DomainLookup::challenge_token(parts)
             && let Some(proof) = Box::pin(lookup.answer_challenge(shared, token)).await
@@ -452,10 +459,7 @@ impl Guard {
         {
             return Ok(Destination::Answered(Box::new(redirect)));
         }
-        let domain = lookup.domain(parts)?;
-        admission.share =
-            shared.enter_call(|| Some(ShareOwner::Space(domain.space.to_string())))?;
-        Ok(Destination::Domain(domain))
+        Ok(Destination::Domain(lookup.domain(parts)?))
     }
 
     /// Whether auth is off, and the request would change the configuration.
@@ -499,22 +503,14 @@ impl Guard {
         admitted.map_err(|exceeded| Error::exceeded(&exceeded))
     }
 
-    /// Counts a request for its caller. An event without a caller counts for its space.
-    fn enter_share(
-        &self,
-        listener: Listener,
-        caller: Option<&Caller>,
-        fields: &HeaderMap,
-    ) -> Result<SharePermit, Error> {
-        let shared = &self.shared;
-        match (listener, caller) {
-            (Listener::Config, _) => shared.shares.config.enter(caller.and_then(ShareOwner::of)),
-            (_, Some(caller)) => shared.enter_call(|| ShareOwner::of(caller)),
-            (Listener::Events, None) => shared.enter_call(|| {
-                let space = fields.get(headers::SPACE)?.to_str().ok()?;
-                Some(ShareOwner::Space(space.to_owned()))
-            }),
-            (_, None) => Ok(SharePermit::default()),
+    /// Whom an event counts for until its function is known. With authentication, one without a caller counts for its space.
+    fn event_requester(&self, caller: Option<&Caller>, fields: &HeaderMap) -> Requester {
+        if caller.is_some() || !self.shared.requires_token {
+            return Requester::of(caller);
         }
+        let space = fields
+            .get(headers::SPACE)
+            .and_then(|space| space.to_str().ok());
+        Requester::of_space(space.unwrap_or_default())
     }
 }

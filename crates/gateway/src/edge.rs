@@ -19,11 +19,10 @@ use gateway_core::buffer::Buffers;
 use gateway_core::meters::{EventMeters, InvocationMeters};
 use gateway_core::shares::Shares;
 use gateway_core::{
-    GatewayState, Node, ReleaseNode, RenderMetrics, Services, TracePropagator, headers,
+    CallBudgets, GatewayState, Node, ReleaseNode, RenderMetrics, Services, TracePropagator, headers,
 };
 use releases::Releases;
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::{self, Instant};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -314,6 +313,7 @@ impl Edge {
             tasks.clone(),
             closing.clone(),
         );
+        let buffers = Buffers::new(settings);
         let shared = Arc::new(GatewayState {
             places: [
                 (functions_scheme, addresses.functions.port()),
@@ -330,9 +330,9 @@ impl Edge {
             accounts: access.accounts,
             verifier: access.verifier,
             sign_in: access.sign_in,
-            in_flight: Semaphore::new(settings.limits.in_flight_max.min(Semaphore::MAX_PERMITS)),
+            in_flight: CallBudgets::new(&settings.limits, buffers.clone()),
             limits: EdgeLimits::new(settings.limits.clone()),
-            buffers: Buffers::new(settings),
+            buffers,
             shares: Shares::new(&settings.limits),
             webhook_origins: settings.listen.webhook_origins.clone(),
             lambda: settings.lambda.clone(),

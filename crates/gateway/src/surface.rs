@@ -163,9 +163,13 @@ impl Surface {
                 let answered = boxed(|| plain_url::answer(shared, &id, parts, body, caller)).await;
                 answered.unwrap_or_else(|error| self.render(&error, &id, ErrorFormat::Functions))
             }
-            Ok(Destination::Events { is_trusted }) => {
+            Ok(Destination::Events {
+                is_trusted,
+                requester,
+            }) => {
                 sender.forward_client(&mut parts);
-                boxed(|| gateway_ingress::answer(shared, &id, parts, body, is_trusted)).await
+                boxed(|| gateway_ingress::answer(shared, &id, parts, body, is_trusted, requester))
+                    .await
             }
             Ok(Destination::Router(caller)) => {
                 if let Some(caller) = caller {
@@ -252,8 +256,7 @@ impl Surface {
         if admission.quota.holds_permit() {
             response = response.map(|body| AnswerBody::Counted(Box::new(body), admission.quota));
         }
-        // An open WebSocket has a share of its own.
-        if admission.share.is_counted() && !response.status().is_informational() {
+        if admission.share.is_counted() {
             response = response.map(|body| admission.share.hold(body));
         }
         match entry_point {

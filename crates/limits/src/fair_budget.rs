@@ -90,9 +90,7 @@ impl FairBudget {
         if total > self.capacity {
             return Err(Shortage::Capacity);
         }
-        if let Some(holder) = holder {
-            share.transfer(holder)?;
-        }
+        share.transfer(holder)?;
         Ok(share)
     }
 
@@ -146,12 +144,15 @@ impl Holder {
 }
 
 impl Share {
-    /// Counts the share for another holder.
+    /// Counts the share for another holder, or for nobody.
     ///
     /// # Errors
     /// Fails if the holder may take no more. The share then counts for nobody.
-    pub fn transfer(&mut self, holder: Holder) -> Result<(), Shortage> {
+    pub fn transfer(&mut self, holder: Option<Holder>) -> Result<(), Shortage> {
         self.remove_holder();
+        let Some(holder) = holder else {
+            return Ok(());
+        };
         let budget = &*self.budget;
         let free = budget.free();
         if budget.capacity - free <= budget.capacity / UNCOUNTED_DIVISOR {
@@ -254,7 +255,7 @@ mod tests {
         let [first, second] = ["first", "second"].map(|name| Holder::new(name, ()));
         let mut share = budget.take(Some(first), 100).unwrap();
         assert_eq!(budget.take(None, 1).unwrap_err(), Shortage::Capacity);
-        share.transfer(second).unwrap();
+        share.transfer(Some(second)).unwrap();
         let exhausted = [first, second].map(|holder| budget.is_exhausted_by(holder, 1));
         assert_eq!(exhausted, [false, true]);
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actors::invoker;
 use axum::body::Bytes;
 use axum::extract::{Request, State};
-use gateway_core::{Error, GatewayState, PathParams};
+use gateway_core::{Error, GatewayState, PathParams, Requester};
 use protocol::api::{CheckFunction, Errors, FunctionChecked};
 use protocol::id::InvalidId;
 use protocol::invocation::{AnswerRule, Call, TraceContext};
@@ -34,9 +34,8 @@ pub(super) async fn check(
     PathParams((space, id)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<JsonLine<FunctionChecked>, Error> {
-    let Ok(_permit) = shared.in_flight.try_acquire() else {
-        return Err(Error::in_flight(shared.limits.in_flight_max));
-    };
+    // This does not count for the function, so that it can still be checked when it has reached its share.
+    let _in_flight = shared.in_flight.enter(Requester::of_space(&space))?;
     let CheckFunction { path } =
         read_json(&shared, request, "an object with an optional path").await?;
     let not_found = |_: InvalidId| Error::function_not_found(&id);

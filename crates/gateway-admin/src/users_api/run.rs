@@ -10,7 +10,9 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use background::executions::Run;
 use gateway_core::spans::{note_failure, open_span};
-use gateway_core::{Error, GatewayState, PathParams, body, headers};
+use gateway_core::{
+    AnswerBody, Error, GatewayState, InFlight, PathParams, Requester, body, headers,
+};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use protocol::api::InvokeError;
 use protocol::function::Contract;
@@ -71,9 +73,9 @@ pub(super) async fn run(
     request: Request,
 ) -> Result<Response, Error> {
     let space = owner.may(Scope::Invoke)?;
-    let Ok(_permit) = shared.in_flight.try_acquire() else {
-        return Err(Error::in_flight(shared.limits.in_flight_max));
-    };
+    let in_flight = shared
+        .in_flight
+        .enter(Requester::of_space(space.as_str()))?;
     let (fields, payload) = read_body(&shared, request).await?;
     let payload = body::plain(&fields, payload, &shared.limits)?;
     check_payload(&payload)?;
@@ -81,13 +83,19 @@ pub(super) async fn run(
         .catalog()
         .get_applied::<Function>(space.as_str(), &id);
     let function = Arc::unwrap_or_clone(stored.await?.record);
+    shared.in_flight.assign(
+        &in_flight,
+        &function.space,
+        &function.function_id,
+        payload.len(),
+    )?;
     let (sender, receiver) = oneshot::channel();
     // Spawn a task so that the outcome is recorded even if the client disconnects.
     let job = run_recorded(Arc::clone(&shared), function, payload, fields, sender);
     shared.tasks.spawn(job);
     let (id, outcome) = receiver.await.map_err(|_| Error::lost())?;
     let mut response = match outcome {
-        Ok(ran) => answer(&shared, ran),
+        Ok(ran) => answer(&shared, &in_flight, ran).await?,
         Err(failed) => {
             let mut fields = HeaderMap::new();
             headers::describe_failed(&mut fields, &failed);
@@ -270,7 +278,11 @@ async fn invoke(
 }
 
 /// Builds the response for a successful or failed run.
-fn answer(shared: &GatewayState, ran: RunResult) -> Response {
+async fn answer(
+    shared: &GatewayState,
+    in_flight: &InFlight,
+    ran: RunResult,
+) -> Result<Response, Error> {
     let mut fields = HeaderMap::with_capacity(10);
     fields.insert(
         headers::NODE,
@@ -300,8 +312,9 @@ fn answer(shared: &GatewayState, ran: RunResult) -> Response {
         fields.insert(headers::ERROR, headers::text(&error));
     }
     fields.insert(header::CONTENT_TYPE, ran.media_type());
-    let mut response = Response::new(Body::from(ran.output));
+    let output = shared.in_flight.hold_result(in_flight, ran.output).await?;
+    let mut response = Response::new(Body::new(AnswerBody::from(output)));
     *response.status_mut() = StatusCode::CREATED;
     *response.headers_mut() = fields;
-    response
+    Ok(response)
 }

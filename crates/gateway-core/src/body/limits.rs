@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const STEP_BYTES: usize = 1024;
 
 /// Bodies up to this size need no permits: `limits.in_flight_max` bounds their number.
-const SMALL_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const SMALL_BYTES_MAX: usize = 64 * 1024;
 
 /// The gateway's limits, and the memory budget that all request bodies share.
 #[derive(Debug)]

@@ -1,7 +1,6 @@
-//! Divides the disk space for buffers among requests, clients and spaces.
+//! Divides the disk space for buffers among requests, clients, functions and spaces.
 
 use std::collections::HashMap;
-use std::hash::Hash;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -9,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use protocol::Space;
+use protocol::{FunctionId, Space};
 use support::Disk;
 use support::failure_log::FailureLog;
 use tokio::time::Instant;
@@ -24,11 +23,20 @@ const REQUEST_DIVISOR: u64 = 8;
 /// How long a measurement of the free disk space is used.
 const MEASUREMENT_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The space and the client whose shares a buffer counts against.
+/// The function and the client whose shares a buffer counts against.
 #[derive(Debug, Clone)]
 pub struct BufferOwner {
     space: Space,
+    function: FunctionId,
     client: Option<IpAddr>,
+}
+
+/// One of those that have a share.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Account {
+    Client(IpAddr),
+    Space(Space),
+    Function(Space, FunctionId),
 }
 
 /// The limit that keeps a buffer from growing.
@@ -37,6 +45,7 @@ pub enum BufferFull {
     Request,
     Client,
     Space,
+    Function,
     Node,
     /// The file cannot be created or written.
     Disk,
@@ -54,8 +63,7 @@ pub(super) struct Budget {
 #[derive(Debug, Default)]
 struct Usage {
     total: u64,
-    spaces: HashMap<Space, u64>,
-    clients: HashMap<IpAddr, u64>,
+    accounts: HashMap<Account, u64>,
     /// How much all buffers may use, and when that was measured.
     capacity: Option<(u64, Instant)>,
     full_log: FailureLog,
@@ -73,11 +81,30 @@ pub(super) struct Reservation {
 
 impl BufferOwner {
     /// Loopback addresses have no share of their own, because they belong to the operator or to a proxy for all clients.
-    pub fn new(space: Space, client: Option<IpAddr>) -> Self {
+    pub fn new(space: Space, function: FunctionId, client: Option<IpAddr>) -> Self {
         let client = client.filter(|address| !address.to_canonical().is_loopback());
         Self {
             space,
+            function,
             client: client.map(counted_address),
+        }
+    }
+
+    fn accounts(&self) -> impl Iterator<Item = Account> {
+        let space = Account::Space(self.space.clone());
+        let function = Account::Function(self.space.clone(), self.function.clone());
+        let client = self.client.map(Account::Client);
+        client.into_iter().chain([space, function])
+    }
+}
+
+impl Account {
+    /// The limit of this account, and its part of the capacity. A function leaves a quarter of its space's part to its neighbours.
+    fn limit(&self, capacity: u64) -> (BufferFull, u64) {
+        match self {
+            Self::Client(_) => (BufferFull::Client, capacity / CLIENT_DIVISOR),
+            Self::Space(_) => (BufferFull::Space, capacity / SPACE_DIVISOR),
+            Self::Function(..) => (BufferFull::Function, capacity / SPACE_DIVISOR / 4 * 3),
         }
     }
 }
@@ -88,6 +115,7 @@ impl BufferFull {
             Self::Request => "request",
             Self::Client => "client",
             Self::Space => "space",
+            Self::Function => "function",
             Self::Node => "node",
             Self::Disk => "disk",
         }
@@ -150,32 +178,29 @@ impl Reservation {
     pub(super) fn grow(&mut self, bytes: u64) -> Result<(), BufferFull> {
         let capacity = self.budget.capacity();
         let capacity = capacity.map_err(|error| self.disk_failed(&error))?;
-        let BufferOwner { space, client } = &self.owner;
         let mut usage = self.budget.usage.lock();
-        let of_client = client.map(|client| usage.clients.get(&client).copied().unwrap_or(0));
-        let of_space = usage.spaces.get(space).copied().unwrap_or(0);
-        let limits = [
-            (
-                BufferFull::Request,
-                Some(self.bytes),
-                self.budget.request_bytes_max(),
-            ),
-            (BufferFull::Client, of_client, capacity / CLIENT_DIVISOR),
-            (BufferFull::Space, Some(of_space), capacity / SPACE_DIVISOR),
-            (BufferFull::Node, Some(usage.total), capacity),
-        ];
+        let mut limits = vec![(
+            BufferFull::Request,
+            self.bytes,
+            self.budget.request_bytes_max(),
+        )];
+        for account in self.owner.accounts() {
+            let (full, bytes_max) = account.limit(capacity);
+            let used = usage.accounts.get(&account).copied().unwrap_or(0);
+            limits.push((full, used, bytes_max));
+        }
+        limits.push((BufferFull::Node, usage.total, capacity));
         let reached = limits
             .into_iter()
-            .find(|(_, used, max)| used.is_some_and(|used| used + bytes > *max));
+            .find(|(_, used, max)| used + bytes > *max);
         if let Some((full, _, bytes_max)) = reached {
             drop(usage);
             return Err(self.report(full, &format_args!("the limit is {bytes_max} bytes")));
         }
         self.bytes += bytes;
         usage.total += bytes;
-        *usage.spaces.entry(space.clone()).or_default() += bytes;
-        if let Some(client) = client {
-            *usage.clients.entry(*client).or_default() += bytes;
+        for account in self.owner.accounts() {
+            *usage.accounts.entry(account).or_default() += bytes;
         }
         metrics::gauge!("hearth_buffer_bytes").set(usage.total as f64);
         Ok(())
@@ -185,9 +210,11 @@ impl Reservation {
         let mut usage = self.budget.usage.lock();
         self.bytes -= bytes;
         usage.total -= bytes;
-        subtract(&mut usage.spaces, &self.owner.space, bytes);
-        if let Some(client) = &self.owner.client {
-            subtract(&mut usage.clients, client, bytes);
+        for account in self.owner.accounts() {
+            match usage.accounts.get_mut(&account) {
+                Some(used) if *used > bytes => *used -= bytes,
+                _ => drop(usage.accounts.remove(&account)),
+            }
         }
         metrics::gauge!("hearth_buffer_bytes").set(usage.total as f64);
     }
@@ -212,7 +239,7 @@ impl Reservation {
                 .record(Instant::now())
                 .is_some();
         if is_due {
-            tracing::warn!(space = %self.owner.space, limit, %why, "buffer for slow clients is full (limits.buffer_max, containers.disk_reserve)");
+            tracing::warn!(space = %self.owner.space, function = %self.owner.function, limit, %why, "buffer for slow clients is full (limits.buffer_max, containers.disk_reserve)");
         }
         full
     }
@@ -221,12 +248,5 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.shrink(self.bytes);
-    }
-}
-
-fn subtract<K: Eq + Hash>(counts: &mut HashMap<K, u64>, key: &K, bytes: u64) {
-    match counts.get_mut(key) {
-        Some(count) if *count > bytes => *count -= bytes,
-        _ => drop(counts.remove(key)),
     }
 }

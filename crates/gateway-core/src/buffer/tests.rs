@@ -20,16 +20,19 @@ fn buffers_with(change: impl FnOnce(&mut Settings)) -> (Buffers, TempDir) {
     (Buffers::new(&settings), dir)
 }
 
-fn open(buffers: &Buffers, space: &str, client: &str) -> Buffer {
+/// `function` is a space, or `SPACE/FUNCTION`.
+fn open(buffers: &Buffers, function: &str, client: &str) -> Buffer {
+    let (space, id) = function.split_once('/').unwrap_or((function, "web"));
     buffers.open(BufferOwner::new(
         space.parse().unwrap(),
+        id.parse().unwrap(),
         client.parse().ok(),
     ))
 }
 
 /// Fills a new buffer, and returns it with the limit that it reached.
-async fn fill(buffers: &Buffers, space: &str, client: &str) -> (Buffer, BufferFull) {
-    let mut buffer = open(buffers, space, client);
+async fn fill(buffers: &Buffers, function: &str, client: &str) -> (Buffer, BufferFull) {
+    let mut buffer = open(buffers, function, client);
     loop {
         buffer.append(&PIECE);
         if let Err(full) = buffer.spill().await {
@@ -69,7 +72,7 @@ async fn bytes_keep_their_order_through_memory_disk_and_full_buffers() {
 
 #[tokio::test]
 async fn request_client_space_and_node_each_have_a_bound() {
-    use BufferFull::{Client, Node, Request, Space};
+    use BufferFull::{Client, Function, Node, Request, Space};
     let (buffers, dir) = buffers_with(|_| {});
     let mut held = Vec::new();
     for (space, client, expected) in [
@@ -77,8 +80,9 @@ async fn request_client_space_and_node_each_have_a_bound() {
         ("one", "2001:db8::2", Request),
         ("two", "2001:db8::3", Client),
         ("one", "127.0.0.1", Request),
-        ("one", "127.0.0.1", Request),
-        ("one", "192.0.2.1", Space),
+        ("one", "127.0.0.1", Function),
+        ("one/api", "127.0.0.1", Request),
+        ("one/api", "192.0.2.1", Space),
         ("two", "127.0.0.1", Request),
         ("two", "127.0.0.1", Request),
         ("two", "127.0.0.1", Request),

@@ -1,9 +1,9 @@
-//! The errors of uploads and WebSockets.
+//! The errors of uploads, WebSockets and slow clients.
 
 use std::time::Duration;
 
 use http::StatusCode;
-use protocol::ErrorCode;
+use protocol::{Component, Effect, ErrorCode, Failure};
 
 use super::{BodyFormat, Error};
 
@@ -44,6 +44,28 @@ impl Error {
             message,
         )
         .public()
+    }
+
+    /// The function holds so much of a resource that the rest is reserved for other functions. The status is not 503, for
+    /// which a load balancer may avoid the whole node. The clients of a domain see the message, so it has no names.
+    pub(crate) fn function_share_exhausted(what: &str) -> Self {
+        let message = format!("the function has reached its share of this node's {what}");
+        Self::refused(
+            StatusCode::TOO_MANY_REQUESTS,
+            ErrorCode::FunctionBusy,
+            message,
+        )
+        .public()
+    }
+
+    /// The function has run, but its response fits neither into memory nor on disk.
+    pub(crate) fn response_not_kept(bytes: u64) -> Self {
+        let message = format!(
+            "the response of {bytes} bytes was discarded, because unread responses fill this node's memory (limits.bodies_max) and disk buffer (limits.buffer_max)"
+        );
+        let code = ErrorCode::Interrupted;
+        let failure = Failure::new(code, Component::Gateway, Effect::Interrupted, message);
+        Self::new(StatusCode::BAD_GATEWAY, failure).public()
     }
 
     fn public(self) -> Self {

@@ -62,9 +62,12 @@ pub async fn answer(
 ) -> Response<AnswerBody> {
     let fields = &parts.headers;
     let fail = |error: &Error| error.answer(ErrorFormat::Functions, id, shared.node.name());
-    let Ok(_permit) = shared.in_flight.try_acquire() else {
-        body::discard(fields, body).await;
-        return fail(&Error::in_flight(shared.limits.in_flight_max));
+    let _in_flight = match shared.in_flight.enter(caller.requester()) {
+        Ok(in_flight) => in_flight,
+        Err(error) => {
+            body::discard(fields, body).await;
+            return fail(&error);
+        }
     };
     let read = body::read_incoming(fields, body, &shared.limits).await;
     // Kept to the end, so that the payloads count against `limits.bodies_max`.
@@ -187,7 +190,7 @@ async fn submit(
         let calls = indexes.iter().map(|&index| &batch.calls[index]).collect();
         executions::submit_together(shared, calls, batch.qualifier.as_ref(), fields)
     };
-    let in_flight = (&shared.in_flight, shared.limits.in_flight_max);
+    let in_flight = &shared.in_flight.calls;
     let mut outcomes =
         rounds::submit_all(admitted, in_flight, deadline, submit_item, submit_together).await;
     outcomes.extend(rate.refused);

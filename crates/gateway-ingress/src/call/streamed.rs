@@ -1,33 +1,19 @@
-//! Streamed responses: keeps their permit until they end, and then reports their outcome.
+//! Reports the outcome of a streamed response when it ends.
 
 use std::sync::Arc;
 
 use actors::invoker::CompletedInvocation;
 use background::Emitter;
-use gateway_core::{AnswerBody, GatewayState, InFlight, spans};
+use gateway_core::spans;
 use metrics::Histogram;
 use protocol::invocation::{Body, BodyStream};
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Event, Failure, FunctionId, InvocationId, Space,
 };
-use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 use tracing::Span;
 
 use super::FunctionCall;
-
-/// Holds the in-flight permit until a streamed response finishes.
-pub(crate) fn hold(
-    body: AnswerBody,
-    shared: &Arc<GatewayState>,
-    permit: SemaphorePermit<'_>,
-) -> AnswerBody {
-    let AnswerBody::Stream(stream) = body else {
-        return body;
-    };
-    let in_flight = InFlight::new(shared, permit);
-    AnswerBody::Stream(stream.on_end(move |_| drop(in_flight)))
-}
 
 /// Reports a streamed response's outcome when it finishes. Buffered responses are reported when they arrive.
 pub(super) fn report_stream_end(

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway_core::{AnswerBody, Error, GatewayState, body};
+use gateway_core::{AnswerBody, Error, GatewayState, InFlight, body};
 use http::request::Parts;
 use http::{HeaderMap, Method, Response};
 use http1::server::Incoming;
@@ -14,21 +14,28 @@ use support::clock::now_ms;
 
 use super::Callee;
 use crate::arrival::{BufferedRequest, CompressedBody};
-use crate::call::{Cause, FunctionCall, streamed};
+use crate::call::{Cause, FunctionCall};
 use crate::dispatch::Kind;
 use crate::response::{self, ResponseFormat};
 use crate::target::Target;
 use crate::{plugins, proxy};
 
-/// Reads the body, and calls the function.
+/// Reads the body, and calls the function. Leaves the permit for the response in `in_flight`.
 pub(super) async fn answer(
     shared: &Arc<GatewayState>,
     id: &InvocationId,
     callee: &Callee<'_>,
     parts: Parts,
     mut body: Incoming,
+    in_flight: &mut InFlight,
 ) -> Result<Response<AnswerBody>, Error> {
-    let admission = Target::read(&parts).and_then(|target| Ok((target, shared.enter_in_flight()?)));
+    let domain = callee.domain;
+    let admission = Target::read(&parts).and_then(|target| {
+        let permit = shared
+            .in_flight
+            .enter_function(&domain.space, &domain.function_id)?;
+        Ok((target, permit))
+    });
     let (target, permit) = match admission {
         Ok(admitted) => admitted,
         Err(error) => {
@@ -37,16 +44,18 @@ pub(super) async fn answer(
         }
     };
     let body = body::read_incoming(&parts.headers, &mut body, &shared.limits).await?;
-    let arrival = BufferedRequest {
+    let mut arrival = BufferedRequest {
         compressed: CompressedBody::read(&Kind::Http, &parts.headers, &body, &shared.limits),
         parts,
         target,
         body,
         received_at_ms: now_ms(),
         is_trusted: true,
+        in_flight: permit,
     };
-    let response = run(shared, id, callee, arrival).await?;
-    Ok(response.map(|body| streamed::hold(body, shared, permit)))
+    let answered = run(shared, id, callee, &mut arrival).await;
+    *in_flight = arrival.in_flight;
+    answered
 }
 
 /// Plugins and subscribers of system events see the request as an `http` event.
@@ -54,13 +63,15 @@ async fn run(
     shared: &GatewayState,
     id: &InvocationId,
     callee: &Callee<'_>,
-    mut arrival: BufferedRequest,
+    arrival: &mut BufferedRequest,
 ) -> Result<Response<AnswerBody>, Error> {
     // Leave malformed JSON for the function to handle.
     let mut payload = arrival
         .payload()
         .unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
-    plugins::run_received_plugins(shared, id, &mut arrival, &mut payload).await?;
+    plugins::run_received_plugins(shared, id, arrival, &mut payload).await?;
+    let arrival = &*arrival;
+    let in_flight = &arrival.in_flight;
     let mut event = arrival.http_event(id, payload, None);
     if shared.emitter.has_received_subscribers() {
         arrival.notify_received(shared, &event);
@@ -70,13 +81,13 @@ async fn run(
     }
     let space = &callee.domain.space;
     let function_id = &callee.domain.function_id;
-    let invoking =
-        plugins::run_invoking_plugins(shared, &arrival, &event, space, function_id).await;
+    let invoking = plugins::run_invoking_plugins(shared, arrival, &event, space, function_id).await;
     let changed = invoking.changed.as_ref();
-    let (arrival, event) = changed.map_or((&arrival, &event), |changed| (&changed.0, &changed.1));
+    let (arrival, event) = changed.map_or((arrival, &event), |changed| (&changed.0, &changed.1));
     let call = FunctionCall {
         shared,
         id,
+        in_flight,
         fields: &arrival.parts.headers,
         cause: Cause::Event(event),
         space,
@@ -101,7 +112,7 @@ async fn run(
     reply.body = match reply.body {
         Body::Stream(stream) if callee.domain.is_buffered() => Body::Stream(proxy::read_ahead(
             shared,
-            proxy::buffer_owner(space, &arrival.parts),
+            proxy::buffer_owner(space, function_id, &arrival.parts),
             stream,
         )),
         body => body,

@@ -21,7 +21,7 @@ pub(super) async fn run(
     shared: &GatewayState,
     id: &InvocationId,
     url: &FunctionUrl,
-    mut arrival: BufferedRequest,
+    arrival: &mut BufferedRequest,
     caller: Option<&IamCaller>,
 ) -> Result<Response<AnswerBody>, Error> {
     // A public URL forwards even a Hearth credential, but only to its function, not to plugins or subscribers.
@@ -35,17 +35,18 @@ pub(super) async fn run(
     let mut payload = arrival
         .payload()
         .unwrap_or_else(|_| Payload::Bytes(arrival.body.clone()));
-    plugins::run_received_plugins(shared, id, &mut arrival, &mut payload).await?;
+    plugins::run_received_plugins(shared, id, arrival, &mut payload).await?;
+    let arrival = &*arrival;
+    let in_flight = &arrival.in_flight;
     let event = arrival.http_event(id, payload, None);
     if shared.emitter.has_received_subscribers() {
         arrival.notify_received(shared, &event);
     }
     let space = &url.space;
     let function_id = &url.function_id;
-    let invoking =
-        plugins::run_invoking_plugins(shared, &arrival, &event, space, function_id).await;
+    let invoking = plugins::run_invoking_plugins(shared, arrival, &event, space, function_id).await;
     let changed = invoking.changed.as_ref();
-    let (arrival, event) = changed.map_or((&arrival, &event), |changed| (&changed.0, &changed.1));
+    let (arrival, event) = changed.map_or((arrival, &event), |changed| (&changed.0, &changed.1));
     let registry = shared.node.registry();
     let fields = &arrival.parts.headers;
     let registered = registry
@@ -59,6 +60,7 @@ pub(super) async fn run(
     let call = FunctionCall {
         shared,
         id,
+        in_flight,
         fields,
         cause: Cause::Event(event),
         space,

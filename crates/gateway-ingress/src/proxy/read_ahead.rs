@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use gateway_core::GatewayState;
-use gateway_core::buffer::{Buffer, BufferOwner};
+use gateway_core::buffer::{Buffer, BufferOwner, unreadable};
 use protocol::invocation::{BodyStream, RequestStream};
 use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
 use tokio::sync::mpsc;
@@ -159,17 +159,6 @@ fn timed_out() -> Failure {
     Failure::new(
         ErrorCode::DeadlineExceeded,
         Component::Function,
-        Effect::Interrupted,
-        message,
-    )
-}
-
-/// The failure of a body whose buffer cannot be read.
-pub(super) fn unreadable(error: &io::Error) -> Failure {
-    let message = format!("the buffered body cannot be read from disk: {error}");
-    Failure::new(
-        ErrorCode::Internal,
-        Component::Gateway,
         Effect::Interrupted,
         message,
     )

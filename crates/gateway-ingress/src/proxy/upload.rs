@@ -4,18 +4,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use gateway_core::buffer::{Buffer, BufferFull};
+use futures_util::StreamExt;
+use gateway_core::buffer::{Buffer, BufferFull, unreadable};
 use gateway_core::shares::SharePermit;
 use gateway_core::{AnswerBody, Error, body, headers};
 use http::{Response, header};
 use http1::server::{FullDuplex, Incoming};
 use limits::RateLimitStatus;
 use protocol::Function;
-use protocol::invocation::{RequestChunks, RequestStream, StreamKind};
+use protocol::invocation::{RequestStream, StreamKind};
 use tokio::time::timeout;
 
-use super::read_ahead::unreadable;
 use super::{ProxyRequest, answer, visitor};
 
 mod reader;
@@ -179,7 +178,7 @@ impl Transfer {
             let completed = request.invoke(payload.unwrap_or_default(), None).await?;
             return answer::response(request, completed);
         }
-        let received = into_pieces(self.received);
+        let received = self.received.into_stream();
         if self.is_complete {
             let sent = RequestStream::new(StreamKind::Length(received_bytes), received);
             let completed = request.invoke(Bytes::new(), Some(sent)).await?;
@@ -232,14 +231,4 @@ async fn admit(request: &ProxyRequest<'_>) -> Result<Admission, Error> {
         }),
         Err(exceeded) => Err(Error::exceeded(&exceeded)),
     }
-}
-
-fn into_pieces(buffer: Buffer) -> RequestChunks {
-    let pieces = stream::try_unfold(buffer, |mut buffer| async move {
-        match buffer.pop().await {
-            Ok(piece) => Ok(piece.map(|piece| (piece, buffer))),
-            Err(error) => Err(unreadable(&error)),
-        }
-    });
-    pieces.boxed()
 }

@@ -200,6 +200,7 @@ impl AuthorizerCall<'_> {
             shared: self.shared,
             // Use a new invocation ID, because the request's ID belongs to the function that responds.
             id: &InvocationId::random(),
+            in_flight: &self.arrival.in_flight,
             fields: &self.arrival.parts.headers,
             cause: Cause::Event(self.event),
             space,
@@ -209,6 +210,9 @@ impl AuthorizerCall<'_> {
             begun: None,
         };
         let encoded = self.encoded().map_err(|error| error.to_string())?;
+        call.admit(&encoded).map_err(|error| {
+            format!("the authorizer cannot be called: {}", error.into_failure())
+        })?;
         let invoking = call.invoke(encoded);
         let invoked = match self.until {
             Some(until) => timeout_at(until, invoking)

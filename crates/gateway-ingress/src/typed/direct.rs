@@ -66,6 +66,7 @@ impl TypedRequest<'_> {
         let call = FunctionCall {
             shared: self.shared,
             id: self.id,
+            in_flight: &arrival.in_flight,
             fields: &arrival.parts.headers,
             cause: Cause::Request(arrival),
             space: &route.space,

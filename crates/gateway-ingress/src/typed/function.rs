@@ -36,6 +36,7 @@ pub(super) async fn run(
     let call = FunctionCall {
         shared,
         id,
+        in_flight: &request.arrival.in_flight,
         fields: &arrival.parts.headers,
         cause: Cause::Event(event),
         space,

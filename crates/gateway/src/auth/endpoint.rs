@@ -5,8 +5,7 @@
 use std::net::IpAddr;
 
 use accounts::Caller;
-use gateway_core::shares::ShareOwner;
-use gateway_core::{AwsKind, Error, InFlight};
+use gateway_core::{AwsKind, Error, InFlight, Requester};
 use gateway_lambda::{DurableOperation, LambdaCaller};
 use http::request::Parts;
 use http1::server::Incoming;
@@ -28,7 +27,7 @@ impl Guard {
         parts: &mut Parts,
         body: &mut Incoming,
         admission: &mut Admission,
-    ) -> Result<Destination<'_>, Error> {
+    ) -> Result<Destination, Error> {
         let shared = &self.shared;
         let uri = std::mem::take(&mut parts.uri);
         let target = uri.path_and_query().map_or("", |target| target.as_str());
@@ -46,11 +45,13 @@ impl Guard {
             );
             return Err(Error::aws(AwsKind::AccessDenied, message));
         }
-        let mut in_flight = None;
-        if operation != Some(DurableOperation::Checkpoint) {
-            in_flight = Some(InFlight::new(shared, shared.enter_in_flight()?));
-            admission.share = shared.enter_call(|| Some(ShareOwner::Space(space.to_string())))?;
-        }
+        let in_flight = if operation == Some(DurableOperation::Checkpoint) {
+            InFlight::default()
+        } else {
+            shared
+                .in_flight
+                .enter(Requester::of_space(space.as_str()))?
+        };
         admission.is_body_read = true;
         let body = gateway_lambda::read_body(shared, parts, body).await?;
         let caller = Caller::instance(space);

@@ -168,7 +168,10 @@ pub const METERS: &[Meter] = &[
     ),
     counter(
         "hearth_buffer_full_total",
-        &[("limit", &["request", "client", "space", "node", "disk"])],
+        &[(
+            "limit",
+            &["request", "client", "space", "function", "node", "disk"],
+        )],
         "times that a body could not be buffered, by the part of `limits.buffer_max` that it reached; `disk` means that writing failed",
     ),
     counter(

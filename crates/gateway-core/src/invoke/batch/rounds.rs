@@ -3,13 +3,14 @@
 //! into separate rounds, in request order.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use background::executions::TOGETHER_MAX;
 use futures_util::future::join_all;
+use limits::{FairBudget, Share};
 use protocol::ExecutionId;
 use protocol::api::BatchItem;
 use protocol::execution::Status;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::{Outcome, TIMEOUT};
@@ -21,11 +22,11 @@ const CONCURRENT_MAX: usize = 120;
 /// The indexes of items that are submitted in order.
 type Task = Vec<usize>;
 
-/// Submits the items, and returns the outcomes in item order. `in_flight` is the node's semaphore for calls, and its
-/// capacity. `submit` takes one index. `submit_together` accepts the first of several items, possibly none.
+/// Submits the items, and returns the outcomes in item order. `in_flight` is the node's budget for calls.
+/// `submit` takes one index. `submit_together` accepts the first of several items, possibly none.
 pub(super) async fn submit_all<F, T>(
     items: &[BatchItem],
-    in_flight: (&Semaphore, usize),
+    in_flight: &Arc<FairBudget>,
     deadline: Instant,
     submit: impl Fn(usize) -> F,
     submit_together: impl Fn(Task) -> T,
@@ -42,7 +43,7 @@ where
         while start < round.len() && Instant::now() < deadline {
             // The request's own permit counts for one task.
             let permits = take_spare(in_flight, (round.len() - start).min(CONCURRENT_MAX) - 1);
-            let end = start + 1 + permits.as_ref().map_or(0, SemaphorePermit::num_permits);
+            let end = start + 1 + permits.len();
             let mut running = Vec::new();
             for task in &round[start..end] {
                 let group = items[task[0]].group.as_deref();
@@ -154,8 +155,9 @@ fn assign_rounds(items: &[BatchItem]) -> Vec<Vec<Task>> {
 
 /// Acquires up to `wanted` permits, but leaves half of the capacity free, so that batches never make the node reject
 /// other calls.
-fn take_spare((permits, max): (&Semaphore, usize), wanted: usize) -> Option<SemaphorePermit<'_>> {
-    let spare = permits.available_permits().saturating_sub(max / 2);
-    let count = u32::try_from(spare.min(wanted)).ok()?;
-    permits.try_acquire_many(count).ok()
+fn take_spare(in_flight: &Arc<FairBudget>, wanted: usize) -> Vec<Share> {
+    (0..wanted)
+        .take_while(|_| in_flight.free() > in_flight.capacity() / 2)
+        .map_while(|_| in_flight.take(None, 1).ok())
+        .collect()
 }

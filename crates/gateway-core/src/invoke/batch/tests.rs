@@ -1,7 +1,7 @@
 use std::future::ready;
 
+use limits::FairBudget;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::*;
 
@@ -76,16 +76,12 @@ async fn run(
             outcome
         }
     };
-    let in_flight = Semaphore::new(permits);
-    let outcomes = rounds::submit_all(
-        items,
-        (&in_flight, permits),
-        begun + TIMEOUT,
-        submit_item,
-        |_| ready(Ok(Vec::new())),
-    );
+    let in_flight = FairBudget::new(permits as u64);
+    let outcomes = rounds::submit_all(items, &in_flight, begun + TIMEOUT, submit_item, |_| {
+        ready(Ok(Vec::new()))
+    });
     let outcomes = outcomes.await;
-    assert_eq!(in_flight.available_permits(), permits);
+    assert_eq!(in_flight.free(), in_flight.capacity());
     let statuses = outcomes.iter().map(|outcome| match outcome {
         Ok(_) => 202,
         Err(error) => error.item_body().status,
@@ -154,7 +150,7 @@ async fn items_of_a_group_share_commits_until_one_fails() {
             _ => Err(Error::draining()),
         })
     };
-    let in_flight = (&Semaphore::new(100), 100);
+    let in_flight = &FairBudget::new(100);
     let deadline = Instant::now() + TIMEOUT;
     let outcomes = rounds::submit_all(&items, in_flight, deadline, submit_item, submit_together);
     let outcomes = outcomes.await;

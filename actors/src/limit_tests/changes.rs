@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use boxed_async::boxed_async;
-use protocol::application::{Release, ReleaseId};
+use catalog::replacement::{Replacement, ReplacementError};
+use protocol::application::ReleaseId;
 use protocol::invocation::StartKind;
 use protocol::{Function, Space, Version};
 use releases::{
@@ -13,16 +14,16 @@ use releases::{
 use super::*;
 use crate::instances::standby::{StandbyReport, StandbyState};
 use crate::invoker::{Request, StartGate};
-use crate::replacement::{Replacement, ReplacementError};
 
 /// A new record with these fields for the function whose instances have the key `old`.
 fn replacement(id: &str, old: InstanceKey, mut fields: Value) -> Replacement {
     fields["provider"] = json!({"command": ["run", "new"]});
-    Replacement::new(Arc::new(function(id, &fields)), old)
+    Replacement::new(Arc::new(function(id, &fields)), [old])
 }
 
 async fn start(node: &TestNode, all: Vec<Replacement>) -> Result<Vec<String>, ReplacementError> {
-    Box::pin(node.running.control.replacements.start(all)).await
+    let started = Box::pin(node.running.control.replacements.start(all)).await;
+    started.map(|standby| standby.notes)
 }
 
 async fn delete(node: &TestNode, id: &str) {
@@ -94,6 +95,23 @@ async fn change_proceeds_without_a_peer_that_does_not_respond() {
     // One round of queries begins the start, and the next finds the instance ready.
     assert_took(begun, 2 * seconds(2));
     assert_eq!(node.provider.up().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_starts_here_if_the_peer_with_the_old_instance_stays_unheard() {
+    let node = TestNode::start().await;
+    let old = node.register("echo", json!({})).await;
+    let peer = member("n2", &[(old, 1, 1)]);
+    node.peers.script(&peer.id, []);
+    node.set_members([peer]).await;
+    node.peers.hang_queries();
+
+    let begun = Instant::now();
+    let notes = start(&node, vec![replacement("echo", old, json!({}))]).await;
+
+    assert!(begun.elapsed() >= seconds(2 + 5), "{:?}", begun.elapsed());
+    assert!(notes.unwrap()[0].starts_with("node n2 could not be asked"));
+    assert_eq!(node.provider.up().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -184,10 +202,6 @@ impl Verifier for NoChecks {
 
     async fn check(&self, _: &Candidate) -> Result<(), Rejection> {
         Ok(())
-    }
-
-    async fn start_replacements(&self, _: &Release) -> Result<Vec<String>, Rejection> {
-        Ok(Vec::new())
     }
 }
 
@@ -307,7 +321,7 @@ async fn standby_instance_is_not_restarted_after_it_was_evicted_for_an_older_rel
     let record = |version| registry.at(&Space::default_space(), &id, version).unwrap();
     let standby = Replacement {
         is_required: true,
-        ..Replacement::new(Arc::clone(&record(new).function), record(old).key)
+        ..Replacement::new(Arc::clone(&record(new).function), [record(old).key])
     };
     start(&node, vec![standby]).await.unwrap();
     assert_eq!(node.provider.up().len(), 1);

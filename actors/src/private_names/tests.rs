@@ -79,12 +79,6 @@ impl Shop {
 }
 
 impl Verifier for Shop {
-    async fn start_replacements(
-        &self,
-        _: &protocol::application::Release,
-    ) -> Result<Vec<String>, Rejection> {
-        Ok(Vec::new())
-    }
     async fn run_command(
         &self,
         _: ReleaseId,

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Call, Sandbox};
+use crate::support::{Answer, Call, Sandbox, replied};
 
 const ALL: &str = "/v1/spaces/default/functions";
 
@@ -221,4 +221,56 @@ async fn function_ids_are_scoped_to_space() {
     // Only create and update validate names.
     let list = sandbox.admin(Call::get("/v1/spaces/a%20b/functions")).await;
     assert_eq!((list.status, list.text()), (200, "{\"functions\":[]}\n"));
+}
+
+#[tokio::test]
+async fn deploy_stores_a_record_only_if_its_preconditions_and_its_check_hold() {
+    let sandbox = Sandbox::start();
+    let path = format!("{ALL}/f/deploy");
+    let deploy = |query: &str, host: &str, check: Value| {
+        let function =
+            json!({"type": "http", "provider": {"url": format!("http://{host}.example")}});
+        let body = json!({"function": function, "check": check});
+        Call::post(&format!("{path}{query}"), body.to_string())
+    };
+    let starts = || json!("starts");
+    for (call, status) in [
+        (deploy("", "a", starts()).header("if-match", "\"1\""), 404),
+        (deploy("", "a", starts()).header("if-none-match", "*"), 201),
+        (deploy("", "b", starts()).header("if-none-match", "*"), 400),
+        (deploy("", "b", starts()).header("if-match", "\"0\""), 412),
+        (deploy("?graceful=false", "b", starts()), 400),
+        (deploy("", "b", json!({"health": "no slash"})), 400),
+        (deploy("", "c", starts()), 200),
+    ] {
+        let answer = sandbox.admin(call).await;
+        assert_eq!(answer.status, status, "{answer:?}");
+    }
+    assert_eq!(sandbox.node.calls(), 0);
+
+    sandbox
+        .node
+        .on_invoke(|_| async { Ok(replied(Some("application/json"), "{")) });
+    let rejected = sandbox.admin(deploy("", "d", json!({"invoke": 1}))).await;
+
+    assert_eq!(rejected.status, 502, "{rejected:?}");
+    assert_eq!(rejected.header("x-hearth-reason"), Some("check_failed"));
+    let stored = sandbox.admin(Call::get(&format!("{ALL}/f"))).await;
+    assert_eq!(stored.json()["provider"]["url"], "http://c.example");
+}
+
+#[tokio::test]
+async fn restart_needs_an_existing_function_or_application() {
+    let sandbox = Sandbox::start();
+    sandbox.register("f").await;
+    for (name, status, reason) in [
+        ("functions/f", 200, None),
+        ("functions/g", 404, Some("record_not_found")),
+        ("applications/shop", 404, Some("application_not_found")),
+    ] {
+        let path = format!("/v1/spaces/default/{name}/restart");
+        let answer = sandbox.admin(Call::new("POST", &path)).await;
+        let outcome = (answer.status, answer.header("x-hearth-reason"));
+        assert_eq!(outcome, (status, reason), "{answer:?}");
+    }
 }

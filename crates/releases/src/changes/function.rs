@@ -54,9 +54,19 @@ impl FunctionUpdate {
         let catalog = service.catalog();
         let after = catalog.preview_update(self.function.clone(), self.expected);
         let after = Arc::new(Box::pin(after).await?);
+        let registry = catalog.registry().get();
         // The registry's record would be older if another node has just changed it.
-        let old_key = catalog.registry().load().preview(&before.record, &[]).key;
-        let replacement = Replacement::new(Arc::clone(&after), [old_key]);
+        let old_key = registry.preview(&before.record, &[]).key;
+        let new_key = registry.preview(&after, &[]).key;
+        // Calls by name use the instances of an application's live version until the record differs from it.
+        let callee = registry.callee(&after.space, &after.function_id, None);
+        let is_in_use = callee.is_some_and(|callee| {
+            callee.function.version.is_some() && service.node.is_running(callee.key)
+        });
+        let replacement = Replacement {
+            is_required: is_in_use && new_key != old_key,
+            ..Replacement::new(Arc::clone(&after), [old_key])
+        };
         self.preview = Some(Preview { before, after });
         Ok(Some(replacement))
     }

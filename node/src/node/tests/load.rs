@@ -3,6 +3,7 @@
 //! Each cell is checked on two paths: through the node that runs the instances, and through its peer. Workloads that leave
 //! memory free run side by side in one cluster, and the others get their own.
 
+mod change_service;
 mod deployment;
 mod planned_changes;
 mod traffic;

@@ -118,10 +118,10 @@ async fn standby_instance_stops_if_its_change_is_abandoned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn update_without_the_option_takes_effect_at_once() {
+async fn immediate_update_takes_effect_at_once() {
     let cluster = start(1, NODE_MEMORY_MB, Workload::SlowStart).await;
     let client = cluster.client(0);
-    let path = format!("spaces/default/functions/{FUNCTION}");
+    let path = format!("spaces/default/functions/{FUNCTION}?graceful=false");
     let began = Instant::now();
 
     client

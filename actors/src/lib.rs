@@ -11,14 +11,15 @@
 //!   instances.
 //! - Rebalancing: `router/plan.rs` decides what this node should start or drain, and `executor/state/spread.rs` applies
 //!   it.
-//! - Deploys: `replacement.rs` starts new instances before a change is stored, and `executor/state/standby.rs` keeps
-//!   them. `executor/state/rollout.rs` decides when old instances drain and new ones may start.
+//! - Deploys: `replacement.rs` starts new instances before a change is stored, `executor/state/standby.rs` keeps
+//!   them, and `invoker/standby.rs` calls one for a check.
+//!   `executor/state/rollout.rs` decides when old instances drain and new ones may start.
 //!   `executor/state/releases.rs` shares `scaling.max` between releases.
 //! - Health: `health.rs` checks a new instance, and `instances/pool/health.rs` schedules later checks.
 //! - Images: `executor/prefetch.rs` keeps those of live releases unpacked on a second node.
 //! - Outages: `availability.rs` times how long a function has lacked instances, for `hearth doctor`.
 //! - Volumes: `invoker/volumes.rs` routes and holds calls, and `volumes/confirm.rs` verifies ownership before a start.
-//! - `hearth run`, `hearth exec` and secret checks: `invoker/one_off.rs`, `invoker/exec.rs` and `invoker/session.rs`.
+//! - `hearth run` and `hearth exec`: `invoker/one_off.rs`, `invoker/exec.rs` and `invoker/session.rs`.
 //! - Sticky sessions: `invoker/affinity.rs`. Connections to `NAME.internal`: `private_names.rs`.
 //!
 //! # Invariants

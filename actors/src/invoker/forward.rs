@@ -100,10 +100,8 @@ impl Invoker {
             Ok((head, body)) => {
                 // The call is in flight until its stream ends, so that the peer is probed until then.
                 let mut body = body.on_end(|_| drop(in_flight));
-                if let ReplyOutcome::Replied { content_type, .. } = &head.outcome
-                    && invocation.is_visit()
-                {
-                    body = self.end_with_node(body, content_type.as_deref());
+                if let ReplyOutcome::Replied { content_type, .. } = &head.outcome {
+                    body = self.end_with_node(body, invocation, content_type.as_deref());
                 }
                 route.health.note_answered();
                 // A draining node rejects jobs long before it rejects calls, so a rejected job is no reason to avoid

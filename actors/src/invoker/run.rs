@@ -137,11 +137,16 @@ impl Invoker {
                         let id = invocation.id.clone();
                         let stream = match reply.status {
                             101 => self.close_with_instance(stream, invocation, &checkout),
-                            _ if is_visit => {
+                            _ => {
                                 let content_type = reply.content_type.as_deref();
-                                self.end_with_instance(stream, content_type, &checkout)
+                                self.end_with_instance(
+                                    stream,
+                                    &function,
+                                    invocation,
+                                    content_type,
+                                    &checkout,
+                                )
                             }
-                            _ => stream,
                         };
                         let stream = stream.on_end(move |ended| {
                             let is_healthy = ended.err().is_none_or(|failure| {

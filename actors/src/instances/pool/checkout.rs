@@ -83,6 +83,16 @@ impl Checkout {
         }
     }
 
+    /// Returns a closure that tests whether the instance was stopped or lost, although this slot is in use.
+    pub(crate) fn removal_check(&self) -> impl Fn() -> bool + Send + use<> {
+        let pool = Arc::clone(&self.pool);
+        let id = self.id.clone();
+        move || {
+            let slots = pool.slots.lock();
+            slots.instances.iter().all(|instance| instance.id != id)
+        }
+    }
+
     /// Enables health checks of the instance even while all its slots are busy.
     pub(crate) fn note_timeout(&self) {
         self.pool.note_timeout(&self.id);

@@ -124,3 +124,89 @@ async fn websocket_can_be_closed_without_its_grace_period() {
     let next = tokio::time::timeout(GRACE / 10, body.next()).await;
     assert_matches!(next, Ok(None));
 }
+
+/// Returns a response without a length that ends after `duration`.
+fn response_of(duration: Duration) -> BodyStream {
+    let deadline = Deadline::at(Instant::now().into_std());
+    let end = tokio::time::sleep(duration);
+    BodyStream::new(None, deadline, stream::pending().take_until(end))
+}
+
+fn visit(node: &TestNode, method: &str) -> Invocation {
+    let call = Call {
+        method: method.to_owned(),
+        is_visit: true,
+        ..Call::default()
+    };
+    let request = Request {
+        call: Some(Arc::new(call)),
+        ..node.request("echo", "")
+    };
+    request.into_invocation(Instant::now())
+}
+
+/// Starts an instance, and takes a slot of it.
+async fn warm_slot(node: &TestNode) -> (Arc<RegisteredFunction>, Checkout) {
+    node.register("echo", json!({})).await;
+    let invoker = &node.running.control.invoker;
+    let request = node.request("echo", "");
+    let registered = invoker.registered(&request.space, &request.function_id, None);
+    let registered = registered.unwrap();
+    invoker.invoke(request).await.unwrap();
+    let checkout = invoker.free_slot(&registered).unwrap();
+    (registered, checkout)
+}
+
+#[tokio::test(start_paused = true)]
+async fn drain_lets_a_token_stream_finish_and_cuts_other_streams_with_an_error() {
+    let events = Some("text/event-stream; charset=utf-8");
+    // The last columns are the time at which the response ends, and whether it is complete.
+    for (is_from_peer, method, content_type, seconds, end_seconds, is_complete) in [
+        (false, "POST", events, 60, 60, true),
+        (false, "POST", events, 1_000, 900, false),
+        (false, "GET", None, 60, 60, true),
+        (false, "GET", events, 60, 10, false),
+        (true, "POST", events, 60, 60, true),
+        (true, "GET", events, 60, 10, false),
+    ] {
+        let node = TestNode::start().await;
+        let (registered, checkout) = warm_slot(&node).await;
+        let invoker = &node.running.control.invoker;
+        let invocation = visit(&node, method);
+        node.running.handle.begin_drain();
+        let begun = Instant::now();
+        let response = response_of(Duration::from_secs(seconds));
+        let mut body = if is_from_peer {
+            match invoker.end_with_node(Body::Stream(response), &invocation, content_type) {
+                Body::Stream(body) => body,
+                Body::Whole(_) => panic!("the response is not streamed"),
+            }
+        } else {
+            let function = &registered.function;
+            invoker.end_with_instance(response, function, &invocation, content_type, &checkout)
+        };
+        let end = body.next().await;
+        assert_eq!(
+            (begun.elapsed().as_secs(), end.is_none()),
+            (end_seconds, is_complete),
+            "{is_from_peer} {method} {content_type:?} {seconds}"
+        );
+    }
+}
+
+/// An HTTP/1.0 server ends its response by closing the connection, and so does the kernel when the server is killed.
+#[tokio::test(start_paused = true)]
+async fn response_that_ends_with_its_instance_does_not_look_complete() {
+    let node = TestNode::start().await;
+    let (registered, checkout) = warm_slot(&node).await;
+    let invoker = &node.running.control.invoker;
+    let invocation = visit(&node, "POST");
+    let function = &registered.function;
+    let mut body =
+        invoker.end_with_instance(response_of(GRACE), function, &invocation, None, &checkout);
+    let pools = invoker.parts.pools.get();
+    let pool = pools.get(registered.key).unwrap().pool().unwrap();
+    assert!(pool.remove(checkout.instance_id()).is_some());
+    let failure = body.next().await.unwrap().unwrap_err();
+    assert_eq!(failure.effect, Effect::Interrupted);
+}

@@ -12,7 +12,7 @@ use catalog::quotas::{QuotaPermit, Quotas};
 use catalog::registry::{QualifierError, RegisteredFunction, Registry};
 use cluster::PeerClient;
 use futures_util::future::Either;
-use limits::{LimitExceeded, RateLimitStatus};
+use limits::{FairBudget, LimitExceeded, RateLimitStatus};
 use protocol::invocation::{Body, RequestStream, StartKind, TraceContext};
 use protocol::{
     Component, Deadline, Effect, ErrorCode, Failure, FunctionId, Invocation, NodeId, Reply, Space,
@@ -111,6 +111,8 @@ pub struct InvokerArgs {
     pub quotas: Option<Quotas>,
     /// Invocations in flight on this node.
     pub in_flight: InFlight,
+    /// Divides `cluster.peer_connections_max` among the functions whose calls peers forward.
+    pub forwarded_calls: Arc<FairBudget>,
     /// The output of functions.
     pub outputs: Outputs,
     /// Whether the node drains.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use catalog::registry::RegisteredFunction;
+use limits::{Holder, Share};
 use protocol::invocation::{Body, BodyStream, StartKind};
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome, StreamHead};
 use protocol::time::duration_ms;
@@ -79,6 +80,10 @@ impl Invoker {
         let is_taken = head
             .job
             .map_or(Ok(()), |_| self.jobs.check_accepts_forwarded());
+        let (share, is_taken) = match self.take_forwarded_share(&invocation, key) {
+            Ok(share) => (Some(share), is_taken),
+            Err(failure) => (None, Err(failure)),
+        };
         let registered = is_taken.and_then(|()| self.forwarded(&invocation, version, key));
         let declinable = registered.as_ref().ok().filter(|_| head.may_decline);
         let declined = declinable.and_then(|registered| self.decline(registered));
@@ -127,8 +132,23 @@ impl Invoker {
             phases: attempt.phases,
             stream,
         };
-        let body = body.on_end(move |_| drop(in_flight));
+        let body = body.on_end(move |_| drop((in_flight, share)));
         (reply, attempt.detachable(body))
+    }
+
+    /// Keeps a function that hangs from using up the connections from peers. Each version has a share of its own, so that a
+    /// deploy can check the version that fixes it.
+    fn take_forwarded_share(
+        &self,
+        invocation: &Invocation,
+        key: protocol::InstanceKey,
+    ) -> Result<Share, Failure> {
+        let holder = Holder::new(&invocation.space, key);
+        let share = self.parts.forwarded_calls.take(Some(holder), 1);
+        share.map_err(|_| {
+            let why = "the function has reached its share of the calls that this node accepts from peers (cluster.peer_connections_max)";
+            refusal(ErrorCode::Overloaded, Component::Peer, why)
+        })
     }
 
     fn forwarded(

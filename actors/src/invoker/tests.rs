@@ -491,6 +491,7 @@ fn parts_with(invoker: &Invoker, registry: Reader<Registry>) -> InvokerArgs {
         refusals_max: parts.refusals_max,
         quotas: None,
         in_flight: InFlight::default(),
+        forwarded_calls: Arc::clone(&parts.forwarded_calls),
         outputs: parts.outputs.clone(),
         is_draining: Arc::default(),
         joined_by: None,

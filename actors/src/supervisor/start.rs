@@ -412,6 +412,7 @@ impl Startup {
             refusals_max: settings.limits.refusals_max,
             quotas: parts.quotas.clone(),
             in_flight: self.in_flight.clone(),
+            forwarded_calls: limits::FairBudget::new(settings.cluster.peer_connections_max as u64),
             outputs: parts.outputs.clone(),
             is_draining: Arc::clone(self.actor_table.draining()),
             joined_by: self.joined_by(),

@@ -165,3 +165,31 @@ async fn forwarded_call_without_version_is_served_although_an_equal_version_is_l
     let (reply, _) = invoker.serve(head(&node, key, true), Bytes::new()).await;
     assert_matches!(reply.outcome, ReplyOutcome::Replied { .. });
 }
+
+#[tokio::test(start_paused = true)]
+async fn function_that_holds_most_forwarded_calls_is_rejected_first() {
+    let node = TestNode::start_with(|settings| settings.cluster.peer_connections_max = 8).await;
+    let wide = json!({"limits": {"concurrency": 100}});
+    let key = node.register("echo", wide).await;
+    let neighbour_key = node.register("neighbour", json!({})).await;
+    let invoker = &node.running.control.invoker;
+    let mut streams = Vec::new();
+    for _ in 0..7 {
+        let pieces = node.provider.stream_next_run();
+        let (_, body) = invoker.serve(head(&node, key, true), Bytes::new()).await;
+        streams.push((pieces, body));
+    }
+    let (reply, _) = invoker.serve(head(&node, key, true), Bytes::new()).await;
+    let failure = refused(&reply);
+    assert_eq!(failure.code, ErrorCode::Overloaded);
+    assert!(failure.message.contains("cluster.peer_connections_max"));
+    let neighbour = InvokeHead {
+        function_id: "neighbour".parse().unwrap(),
+        ..head(&node, neighbour_key, true)
+    };
+    let (reply, _) = invoker.serve(neighbour, Bytes::new()).await;
+    assert_matches!(reply.outcome, ReplyOutcome::Replied { .. });
+    streams.pop();
+    let (reply, _) = invoker.serve(head(&node, key, true), Bytes::new()).await;
+    assert_matches!(reply.outcome, ReplyOutcome::Replied { .. });
+}

@@ -473,8 +473,10 @@ pub enum Error {
     /// The lease expired, or the delivery has finished or is leased to another task.
     #[error("the lease of delivery {} was lost", .0.id)]
     LeaseLost(Lease),
-    /// The batch is larger than this kind of queue accepts; nothing was accepted.
-    #[error("a batch of {bytes} bytes is too large for the queue, at most {max} are accepted")]
+    /// A job, or an event with all of its deliveries, is larger than this kind of queue accepts; nothing was accepted.
+    #[error(
+        "the job or event is too large for the queue: it needs {bytes} bytes, expected at most {max}"
+    )]
     TooLarge { bytes: usize, max: usize },
     /// The storage of the queue failed.
     #[error("the queue is not available: {0}")]

@@ -293,7 +293,8 @@ async fn lease_deliveries(
         }
         tokio::select! {
             () = stop.cancelled() => {}
-            () = queue.ready(), if permits.free > 0 => {}
+            // Even without a free permit, new work may take a borrowed one.
+            () = queue.ready(), if permits.total > 0 => {}
             () = shared.running.ended.notified() => {}
         }
     }
@@ -336,14 +337,14 @@ async fn attempt(shared: Arc<Shared>, leased: LeasedDelivery, permit: Permit) {
 
 impl Shared {
     fn permits(&self) -> Permits {
-        let total = self.args.permits;
+        let total = if *self.paused.borrow() {
+            0
+        } else {
+            self.args.permits
+        };
         let running = self.running.count.load(Ordering::Acquire);
         Permits {
-            free: if *self.paused.borrow() {
-                0
-            } else {
-                total.saturating_sub(running)
-            },
+            free: total.saturating_sub(running),
             total,
         }
     }

@@ -1,5 +1,6 @@
 //! Chooses the next delivery to lease. Each function has a lane, and lanes are served round-robin. Once no
-//! lane can take a permit within its share, idle permits are lent to the function that holds the fewest.
+//! lane can take a permit within its share, idle permits are lent to the function that holds the fewest. A function sees the
+//! permits that others have borrowed as free, so it need not wait for their deliveries to finish.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -20,6 +21,8 @@ pub(super) struct FairQueue<T> {
     order: VecDeque<LaneKey>,
     /// Totals by space.
     spaces: HashMap<Space, SpaceUsage>,
+    /// The leases of all lanes.
+    leased: usize,
     /// The borrowed permits of all lanes.
     borrowed: usize,
 }
@@ -36,6 +39,7 @@ impl<T> Default for FairQueue<T> {
             lanes: HashMap::new(),
             order: VecDeque::new(),
             spaces: HashMap::new(),
+            leased: 0,
             borrowed: 0,
         }
     }
@@ -149,7 +153,7 @@ impl<T> FairQueue<T> {
         now: u64,
         bytes: impl Fn(&T) -> usize,
     ) -> Option<(T, bool)> {
-        let (key, is_borrowed) = match self.next_within_share(permits, now) {
+        let (key, is_borrowed) = match self.next_within_share(permits, slots, now) {
             Some(key) => (key, false),
             None => (self.next_borrower(permits, slots, now)?, true),
         };
@@ -157,6 +161,7 @@ impl<T> FairQueue<T> {
         let item = lane.items.pop_front()?;
         let may_wait = lane.may_next_wait();
         lane.leased += 1;
+        self.leased += 1;
         lane.borrowed += usize::from(is_borrowed);
         self.borrowed += usize::from(is_borrowed);
         let bytes = bytes(&item);
@@ -178,6 +183,7 @@ impl<T> FairQueue<T> {
         lane.borrowed -= returned;
         lane.started -= usize::from(is_started);
         lane.leased -= 1;
+        self.leased -= 1;
         self.borrowed -= returned;
         change_space(&mut self.spaces, &key.space, |usage| usage.leased -= 1);
         self.forget_if_empty(key);
@@ -209,7 +215,12 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes the next lane that may take a permit within its share from the round-robin order.
-    fn next_within_share(&mut self, permits: Permits, now: u64) -> Option<LaneKey> {
+    fn next_within_share(
+        &mut self,
+        permits: Permits,
+        slots: &dyn Slots,
+        now: u64,
+    ) -> Option<LaneKey> {
         for _ in 0..self.order.len() {
             let key = self.order.pop_front()?;
             let yields = self.yields(&key);
@@ -218,11 +229,14 @@ impl<T> FairQueue<T> {
                 continue;
             };
             lane.end_pause_if_due(now);
+            let lane = &self.lanes[&key];
             let of_space = self.spaces.get(&key.space).map_or(0, |usage| usage.leased);
+            let permits = self.after_return(permits, self.borrowed - lane.borrowed);
             if lane.is_open(now)
                 && !yields
-                && permits.is_within_share(lane.leased, self.borrowed - lane.borrowed)
+                && permits.is_within_share(lane.leased)
                 && permits.allow_another_of_space(of_space)
+                && self.has_use_for_lease(&key, lane, slots)
             {
                 return Some(key);
             }
@@ -234,7 +248,7 @@ impl<T> FairQueue<T> {
     /// Removes the lane that may borrow a permit from the round-robin order. The function with the fewest leases goes
     /// first. If functions took turns instead, the one with the longest deliveries would collect all idle permits.
     fn next_borrower(&mut self, permits: Permits, slots: &dyn Slots, now: u64) -> Option<LaneKey> {
-        if !permits.can_lend() {
+        if !permits.allow_another_loan(self.borrowed) {
             return None;
         }
         let borrowers = self.order.iter().enumerate().filter_map(|(place, key)| {
@@ -246,8 +260,35 @@ impl<T> FairQueue<T> {
             let used = may_borrow.then(|| self.slots_used(key))?;
             (used < slots.of(&key.space, &key.function_id)).then_some((used, place))
         });
-        let (_, place) = borrowers.min()?;
+        let (used, place) = borrowers.min()?;
+        // Other borrowers give up what they hold beyond an equal part.
+        let surplus = |lane: &Lane<T>| lane.borrowed.min(lane.leased.saturating_sub(used + 1));
+        let returned = || self.lanes.values().map(surplus).sum::<usize>();
+        if !permits.can_lend() && !self.after_return(permits, returned()).can_lend() {
+            return None;
+        }
         self.order.remove(place)
+    }
+
+    /// The permits as they will be once this many borrowed ones have returned.
+    fn after_return(&self, permits: Permits, returned: usize) -> Permits {
+        let beyond_total = match permits.free {
+            0 => self.leased.saturating_sub(permits.total),
+            _ => 0,
+        };
+        Permits {
+            free: (permits.free + returned).saturating_sub(beyond_total),
+            ..permits
+        }
+    }
+
+    /// Whether another lease would soon get a slot. Otherwise it would only hold a permit, while another node could run it.
+    fn has_use_for_lease(&self, key: &LaneKey, lane: &Lane<T>, slots: &dyn Slots) -> bool {
+        if !LaneKind::USING_SLOTS.contains(&key.kind) || lane.may_lease_beyond_slots() {
+            return true;
+        }
+        let slots = slots.of(&key.space, &key.function_id);
+        slots == 0 || self.slots_used(key) < slots
     }
 
     /// The leases that occupy or wait for a slot of this lane's function, in all of its lanes.

@@ -24,6 +24,12 @@ const FAILURES_MIN: u32 = 3;
 /// lane.
 const STUCK_REFUSALS: u32 = 16;
 
+/// How many leases of a lane may wait when its function has no free slot, so that a slot is refilled without delay.
+const WAITING_LEASES_MAX: usize = 2;
+
+/// Shorter deliveries spend much of their lease in the queue's storage and not in a slot, so slots do not limit their leases.
+const SHORT_DELIVERY: Duration = Duration::from_secs(1);
+
 /// The function that a lane belongs to, and what the lane is for.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct LaneKey {
@@ -68,6 +74,8 @@ pub(super) struct Lane<T> {
     /// All waiting deliveries, including those that wait for another attempt.
     pub(super) held: Usage,
     is_congested: bool,
+    /// Whether the last attempt ended within [`SHORT_DELIVERY`] of its lease.
+    are_deliveries_short: bool,
     /// Whether the delivery that was refused last must not return to the front.
     pub(super) is_first_stuck: bool,
     /// Nothing is leased before this time; 0 for no pause.
@@ -177,6 +185,11 @@ impl<T> Lane<T> {
             && (!self.is_congested || self.leased - self.started <= self.started / 2)
     }
 
+    /// Whether the next delivery may be leased although all slots of the function are in use.
+    pub(super) fn may_lease_beyond_slots(&self) -> bool {
+        self.are_deliveries_short || self.leased - self.started < WAITING_LEASES_MAX
+    }
+
     /// Clears a pause that has expired, so that it no longer wakes the delivery loop.
     pub(super) fn end_pause_if_due(&mut self, now: u64) {
         if self.paused_until <= now {
@@ -229,6 +242,7 @@ impl<T> Lane<T> {
         if lease.is_started {
             // A slot is free now.
             (self.paused_until, self.refusals) = (0, 0);
+            self.are_deliveries_short = now < lease.leased_at + micros(SHORT_DELIVERY);
         }
         if self.items.is_empty() && self.leased - self.started <= usize::from(!lease.is_started) {
             self.is_congested = false;
@@ -245,6 +259,7 @@ impl<T> Default for Lane<T> {
             started: 0,
             held: Usage::default(),
             is_congested: false,
+            are_deliveries_short: false,
             is_first_stuck: false,
             paused_until: 0,
             refusals: 0,

@@ -197,7 +197,7 @@ impl<K: Clone> LeaseTable<K> {
                 debug_assert!(false, "each queued delivery has an entry");
                 continue;
             };
-            permits.free -= 1;
+            permits.free = permits.free.saturating_sub(1);
             self.held.remove(entry.room as usize);
             self.epoch += 1;
             entry.status = Status::Leased;

@@ -5,7 +5,8 @@ use protocol::{FunctionId, Space};
 /// How many deliveries may run at once, and how many more may start now.
 ///
 /// Every function has a *share* of the permits, which shrinks as more functions are busy. A function with free
-/// [`Slots`] may also *borrow* permits that no other function claims as its share.
+/// [`Slots`] may also *borrow* idle permits. Another function that needs such a permit gets it at once, while the borrower's
+/// delivery runs to its end, so up to 75% more than `total` can run for a while. A `total` of 0 lets nothing start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permits {
     pub free: usize,
@@ -14,7 +15,8 @@ pub struct Permits {
 
 /// Tells a queue how many deliveries each function can run at once.
 pub trait Slots: Sync {
-    /// The number of leases up to which a function may borrow permits. A low number does not reduce its share.
+    /// The number of leases up to which a function may borrow permits, and beyond which it leases only a few that wait.
+    /// 0 means that the number is unknown, and limits the function to its share.
     ///
     /// Runs under the queue's lock, so it must be cheap and must not call the queue.
     fn of(&self, space: &Space, function_id: &FunctionId) -> usize;
@@ -30,21 +32,22 @@ impl Permits {
     /// Half of the permits are reserved for functions that hold none. In the other half, a function may take a permit
     /// while it holds fewer than remain free. One function's share is therefore 25%, and several divide the unreserved
     /// half.
-    ///
-    /// Permits that others have borrowed are deducted from the reserved half, so that a borrower does not reduce
-    /// everybody else to one delivery at a time. An eighth always stays reserved, because a borrower may hang.
-    pub(super) fn is_within_share(self, leased: usize, borrowed_by_others: usize) -> bool {
+    pub(super) fn is_within_share(self, leased: usize) -> bool {
         if leased == 0 {
             return self.free > 0;
         }
-        let reserved = (self.total / 2).saturating_sub(borrowed_by_others);
-        leased + reserved.max(self.total / 8) < self.free
+        leased + self.total / 2 < self.free
     }
 
-    /// Whether a function may borrow a permit. Running deliveries are never preempted, so 25% stay free for functions
-    /// whose work arrives later.
+    /// Whether a function may borrow a permit. 25% stay free, so that functions whose work arrives later rarely
+    /// make the node exceed its total.
     pub(super) fn can_lend(self) -> bool {
         self.free > self.total.div_ceil(4)
+    }
+
+    /// Whether more may be lent when this many are borrowed. This bounds the deliveries that run beyond the total.
+    pub(super) fn allow_another_loan(self, borrowed: usize) -> bool {
+        borrowed + self.total.div_ceil(4) < self.total
     }
 
     /// Whether a space that holds `leased` permits may take another. The last 5% are reserved for spaces that hold

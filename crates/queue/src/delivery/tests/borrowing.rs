@@ -45,7 +45,7 @@ async fn hanging_borrowers_do_not_block_a_healthy_function() {
     sandbox.functions.wait_for_calls("healthy", 200).await;
     assert_eq!(began.elapsed(), Duration::ZERO, "it waited for no timer");
     let calls = hanging.map(|function| sandbox.functions.calls(function).len());
-    assert_eq!(calls, [15, 2, 1]);
+    assert_eq!(calls, [15, 7, 2]);
 }
 
 /// Workers that fetch jobs in batches often wait for the slowest job of each batch.
@@ -82,4 +82,13 @@ async fn removed_slots_take_effect_as_deliveries_finish() {
     sandbox.functions.slots.store(8, Ordering::Relaxed);
     sandbox.functions.wait_for_calls("f", 15 + 8 * 5).await;
     assert_eq!(began.elapsed(), 5 * JOB_TIME);
+}
+
+#[tokio::test(start_paused = true)]
+async fn function_leases_hardly_more_deliveries_than_it_has_slots() {
+    let sandbox = start_with_slots(Scripted::default(), 2);
+    sandbox.emit("no_slot", 100).await;
+    sandbox.emit("other", 1).await;
+    sandbox.functions.wait_for_calls("other", 1).await;
+    assert_eq!(sandbox.queue.stats().waiting, 98);
 }

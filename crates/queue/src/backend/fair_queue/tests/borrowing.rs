@@ -11,7 +11,7 @@ use crate::backend::{Outcome, WaitCause};
 /// A node whose deliveries run until the test finishes them.
 struct Node {
     lanes: FairQueue<()>,
-    permits: Permits,
+    total: usize,
     slots: HashMap<FunctionId, usize>,
 }
 
@@ -19,7 +19,7 @@ impl Node {
     fn new(total: usize) -> Self {
         Self {
             lanes: FairQueue::default(),
-            permits: all_free(total),
+            total,
             slots: HashMap::new(),
         }
     }
@@ -37,8 +37,13 @@ impl Node {
 
     fn lease(&mut self) {
         let slots = |_: &Space, id: &FunctionId| self.slots[id];
-        while self.lanes.take(self.permits, &slots, 0, |()| 1).is_some() {
-            self.permits.free -= 1;
+        while self.lanes.take(self.permits(), &slots, 0, |()| 1).is_some() {}
+    }
+
+    fn permits(&self) -> Permits {
+        Permits {
+            free: self.total.saturating_sub(self.lanes.leased),
+            total: self.total,
         }
     }
 
@@ -52,7 +57,6 @@ impl Node {
         for _ in 0..count {
             self.lanes.lane(key).record(lease, outcome, 0);
             self.lanes.end_lease(key, false);
-            self.permits.free += 1;
             self.lease();
         }
     }
@@ -66,7 +70,8 @@ impl Node {
 fn function_borrows_up_to_its_slots_and_leaves_a_quarter_free() {
     for case @ (total, slots, expected) in [
         (100, 0, 25),
-        (100, 10, 25),
+        (100, 1, 2),
+        (100, 10, 10),
         (100, 40, 40),
         (100, 75, 75),
         (100, 160, 75),
@@ -81,17 +86,52 @@ fn function_borrows_up_to_its_slots_and_leaves_a_quarter_free() {
 }
 
 #[test]
-fn borrower_returns_permits_until_another_function_has_its_share() {
+fn borrower_does_not_reduce_the_share_of_another_function() {
     let mut alone = Node::new(100);
     alone.add_backlog(&key("busy"), 0);
     let share = alone.add_backlog(&key("webhook"), 0);
 
     let mut node = Node::new(100);
     node.add_backlog(&key("busy"), 160);
-    assert_eq!(node.add_backlog(&key("webhook"), 0), 7);
+    assert_eq!(node.add_backlog(&key("webhook"), 0), share);
     node.finish(&key("busy"), 100, &Outcome::Delivered);
     assert_eq!(node.running(&key("webhook")), share);
-    assert_eq!(node.permits.free, 25);
+    assert_eq!(node.permits().free, 25);
+}
+
+#[test]
+fn second_borrower_gets_an_equal_part_before_a_delivery_finishes() {
+    let mut node = Node::new(100);
+    node.add_backlog(&key("long"), 160);
+    assert_eq!(node.add_backlog(&key("second"), 160), 37);
+    node.finish(&key("long"), 37, &Outcome::Delivered);
+    assert_eq!((node.running(&key("long")), node.lanes.leased), (38, 75));
+}
+
+#[test]
+fn paused_node_takes_no_borrowed_permit() {
+    let mut node = Node::new(100);
+    node.add_backlog(&key("long"), 160);
+    node.total = 0;
+    assert_eq!(node.add_backlog(&key("second"), 160), 0);
+}
+
+#[test]
+fn only_short_deliveries_are_leased_far_beyond_the_slots() {
+    for (took_us, expected) in [(999_999, 25), (1_000_000, 4 + 2)] {
+        let mut node = Node::new(100);
+        node.add_backlog(&key("a"), 4);
+        let lane = node.lanes.lane(&key("a"));
+        lane.started = 4;
+        let lease = LeaseState {
+            leased_at: 0,
+            may_wait: false,
+            is_started: true,
+        };
+        lane.record(lease, &Outcome::Delivered, took_us);
+        node.lease();
+        assert_eq!(node.running(&key("a")), expected);
+    }
 }
 
 #[test]
@@ -114,7 +154,7 @@ fn hanging_borrowers_leave_permits_for_other_functions_and_spaces() {
     let running: Vec<_> = (0..13)
         .map(|function| node.add_backlog(&key(&function.to_string()), 160))
         .collect();
-    assert_eq!(running, [75, 7, 3, 2, 1, 1, 1, 1, 1, 1, 1, 1, 0]);
+    assert_eq!(running, [75, 37, 7, 3, 2, 1, 1, 1, 1, 1, 1, 1, 1]);
     let other_space = LaneKey {
         space: "other".parse().unwrap(),
         ..key("quiet")

@@ -37,6 +37,7 @@ mod invoke_options;
 mod jwt;
 mod limits;
 mod meters;
+mod neighbours;
 mod open_files;
 mod parsers;
 mod plain_url;

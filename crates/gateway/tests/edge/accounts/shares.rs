@@ -60,9 +60,9 @@ async fn followed_logs_of_one_user_leave_room_for_others() {
 }
 
 #[tokio::test]
-async fn waiting_calls_of_users_leave_room_for_others_and_for_admins() {
+async fn hanging_functions_of_two_spaces_leave_room_for_a_third() {
     let limits = LimitsSettings {
-        in_flight_max: 8,
+        in_flight_max: 32,
         ..LimitsSettings::default()
     };
     let scene = Scene::with_limits(AuthMode::Required, limits).await;
@@ -73,8 +73,8 @@ async fn waiting_calls_of_users_leave_room_for_others_and_for_admins() {
         .on_invoke(async |_| std::future::pending().await);
     let mut waiting = Vec::new();
     for ((user, tokens), admitted, refusal) in [
-        (&scene.member, 6, 429),
-        (&scene.stranger, 1, 503),
+        (&scene.member, 28, 429),
+        (&scene.stranger, 3, 429),
         (&scene.admin, 1, 503),
     ] {
         let body = json!({"function_name": "f", "space": format!("u-{}", user.id)});

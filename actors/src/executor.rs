@@ -35,7 +35,7 @@ mod state;
 
 pub use crate::instances::{
     Budget, Checkout, Journal, Kind, Launchers, Pool, PoolKind, Pools, Runs, WaitError, budget,
-    journal, pool, pool_checks, runs, stop_reason,
+    journal, pool, pool_checks, runs, stop_reason, wait_queue,
 };
 
 use crate::instances::THAW_TIMEOUT;
@@ -58,6 +58,7 @@ pub(crate) struct Args {
     pub(crate) site_reader: SiteReader,
     pub(crate) generation: Generation,
     pub(crate) settings: ExecutorSettings,
+    pub(crate) wait_limit: wait_queue::WaitLimit,
     pub(crate) start_timeout: Duration,
     /// The time by which gossip should have reported all peers after this node's start.
     pub(crate) joined_by: Option<Instant>,
@@ -169,6 +170,7 @@ impl Actor for Executor {
             cpu_bound_kinds: cpu_bound.map(|(kind, _)| kind).collect(),
             generation: args.generation,
             settings: args.settings.clone(),
+            wait_limit: args.wait_limit,
             start_timeout: args.start_timeout,
             budget: args.budget.clone(),
             pool_checks: args.pool_checks.clone(),

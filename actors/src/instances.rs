@@ -13,6 +13,7 @@ mod pools;
 pub mod runs;
 pub(crate) mod standby;
 pub mod stop_reason;
+pub mod wait_queue;
 
 pub use budget::Budget;
 pub use journal::Journal;

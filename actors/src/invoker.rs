@@ -26,6 +26,7 @@ mod affinity;
 mod attempt;
 mod choose;
 mod decline;
+mod departures;
 mod detach;
 mod exec;
 mod explain;
@@ -50,6 +51,7 @@ mod wake;
 mod workflow;
 
 use self::attempt::{Attempt, Mode};
+use self::departures::Withdrawals;
 use self::detach::Detach;
 pub use self::job::{OpenGate, StartGate};
 use self::job_tracker::{Job, JobTracker};
@@ -57,6 +59,7 @@ pub use self::request_stream::close_when_retired;
 use self::suspects::Suspects;
 pub(crate) use self::wake::ServerWaker;
 pub use self::workflow::WorkflowRunner;
+use crate::calls::CallMeters;
 use crate::function_log;
 pub use crate::in_flight::InFlight;
 use crate::instances::{Checkout, Launchers, Pools};
@@ -113,6 +116,8 @@ pub struct InvokerArgs {
     pub in_flight: InFlight,
     /// Divides `cluster.peer_connections_max` among the functions whose calls peers forward.
     pub forwarded_calls: Arc<FairBudget>,
+    /// Counts the calls whose callers leave while they wait.
+    pub calls: Arc<CallMeters>,
     /// The output of functions.
     pub outputs: Outputs,
     /// Whether the node drains.
@@ -131,6 +136,7 @@ pub struct Invoker {
     parts: Arc<InvokerArgs>,
     jobs: Arc<JobTracker>,
     suspects: Arc<Suspects>,
+    withdrawals: Arc<Withdrawals>,
     /// Weak, because the runner owns the queue, which closes only when dropped.
     workflows: Arc<OnceLock<Weak<dyn WorkflowRunner>>>,
 }
@@ -149,6 +155,7 @@ impl Invoker {
             jobs: Arc::new(JobTracker::new(parts.peers.clone())),
             parts: Arc::new(parts),
             suspects: Arc::default(),
+            withdrawals: Arc::default(),
             workflows: Arc::default(),
         }
     }
@@ -347,10 +354,12 @@ impl Invoker {
             .remaining(Instant::now().into_std())
             .is_zero();
         let is_consumed = (invocation.request_stream()).is_some_and(RequestStream::is_taken);
-        if is_late || is_consumed || attempt.local_failures > self.parts.refusals_max {
+        let is_exhausted = attempt.local_failures > self.parts.refusals_max;
+        if is_late || is_consumed || is_exhausted || attempt.has_caller_left() {
             return Err(failure);
         }
-        attempt.last_failure = Some(Box::new(failure));
+        // Leaving a queue is no reason for a later rejection.
+        attempt.last_failure = (!wait::is_returned(&failure)).then(|| Box::new(failure));
         // The function may have been replaced in the meantime.
         self.registered(&invocation.space, &invocation.function_id, version)
     }
@@ -397,7 +406,6 @@ impl Invoker {
         attempt.routed();
         match choice {
             Choice::Local | Choice::Wait | Choice::Cold => {
-                // A peer's instance may appear later, for example if this node has just restarted.
                 attempt.may_return = attempt.returns.has_more();
                 Box::pin(self.wait_and_run(&pool, registered, invocation, attempt)).await
             }
@@ -415,6 +423,10 @@ impl Invoker {
             Choice::Shed(why) => {
                 attempt.phases.route = None;
                 let last = attempt.last_failure.take().map(|failure| *failure);
+                // A peer may only have lost a free slot, whereas a full queue names its limit.
+                let last = last.filter(|last| {
+                    last.code != ErrorCode::FunctionBusy || pool.reached_limit().is_none()
+                });
                 AttemptOutcome::Failed(
                     last.unwrap_or_else(|| self.shed_here(why, registered, &pool)),
                 )

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use peer_requests::{Body, Kind, PeerRequest, Problem};
-use protocol::Space;
+use protocol::{InvocationId, Space};
 
 use crate::instances::standby::{StandbyReport, StandbyRequest};
 use crate::volumes::DiskReport;
@@ -10,6 +10,8 @@ use crate::volumes::DiskReport;
 peer_requests::requests! {
     /// Redeems the ticket of a forwarded job that has a slot. The response says whether the job may start.
     StartJob(u64) -> bool;
+    /// Cancels a forwarded call if it is still waiting for a slot. The response says whether it was.
+    WithdrawCall(InvocationId) -> bool;
     /// Keeps standby instances ready. The response has a report for each request.
     Standby(Vec<StandbyRequest>) -> Vec<StandbyReport>;
     ReadDisks -> DiskReport;

@@ -1,7 +1,7 @@
 //! The router owns what this node knows of its peers and publishes [`RouteTable`].
 //!
 //! It reacts to gossip and timers: it probes peers that have calls in flight, missed a probe or are slow, and publishes this node's state
-//! to gossip. Outcomes of calls correct the table directly, without the router.
+//! to gossip. At the same interval, it sends waiting calls to peers with free slots. Outcomes of calls correct the table directly, without the router.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ pub mod site;
 pub(crate) mod site_reader;
 pub mod slots;
 pub mod table;
+mod waiting_calls;
 
 pub use announce::Announcer;
 pub use table::{PeerRoute, RouteTable};
@@ -127,7 +128,7 @@ impl Actor for Router {
             Message::PeerProbed(id) => {
                 incarnation.probing.remove(&id);
             }
-            Message::AnnounceDue(_) => incarnation.args.announcer.announce(),
+            Message::AnnounceDue(_) => incarnation.announce(),
         }
         Ok(())
     }
@@ -158,6 +159,13 @@ impl Incarnation {
             }
         }
         self.args.publisher.store(Arc::new(next));
+    }
+
+    fn announce(&self) {
+        let announcer = &self.args.announcer;
+        let routes = self.args.publisher.reader().get();
+        waiting_calls::move_to_free_slots(&announcer.pools.load(), &routes);
+        announcer.announce();
     }
 
     fn probe(&mut self) {

@@ -20,7 +20,7 @@ use crate::invoker::ServerWaker;
 use crate::private_names::Relay;
 use crate::requests::{
     ExposesSignUp, FindMissingIsolation, ReadDisks, ReadImageVolumes, ResolveLocalImage, Standby,
-    StartJob,
+    StartJob, WithdrawCall,
 };
 
 /// Dispatches each peer request to the responsible service.
@@ -50,6 +50,7 @@ impl Serving {
     fn add_handlers(self: &Arc<Self>) {
         let handlers = self.control.handlers.of(self);
         handlers
+            .on(|this, WithdrawCall(id)| async move { this.control.invoker.withdraw(&id) })
             .on(|this, StartJob(ticket)| async move { this.control.invoker.jobs().redeem(ticket).await })
             .try_on(|this, request: Standby| async move { this.control.replacements.answer(request).await })
             .on(|this, ReadDisks| async move { this.control.volumes.report().await })

@@ -51,10 +51,13 @@ pub struct InvokeHead {
     /// Whether the receiver may start an instance or queue the invocation; otherwise it only uses a free slot.
     #[serde(default)]
     pub may_start: bool,
-    /// Whether the receiver may hand the invocation back while waiting for its first instance, once another node has a
-    /// free slot.
+    /// Whether the receiver may hand a waiting invocation back, once another node has a free slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_return: bool,
+    /// Milliseconds since the invocation entered the cluster, which decide its place in the receiver's queue. Set with
+    /// `may_start`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waited_ms: Option<u64>,
     /// Whether the receiver may reject the invocation if it has more calls to the function than its CPUs can serve.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_decline: bool,
@@ -240,6 +243,7 @@ mod tests {
                     call: call.map(Arc::new),
                     may_start,
                     may_return: may_start,
+                    waited_ms: may_start.then_some(remaining_ms),
                     may_decline: !may_start,
                     trace: TraceContext {
                         parent,
@@ -416,6 +420,7 @@ mod tests {
                    call: None,
                    may_start: false,
                    may_return: false,
+                   waited_ms: None,
                    may_decline: false,
                    trace: TraceContext::default(),
                    caller_remaining_ms: None,

@@ -55,6 +55,8 @@ pub enum Reason {
     TlsRequired,
     /// The node's first instance is still starting, and another node has a free slot.
     InstanceStarting,
+    /// The call left a node's queue because another node has a free slot.
+    SlotFreeElsewhere,
     /// A Lambda runtime or extension did not initialise in time.
     InitTimeout,
     /// A Lambda extension failed during initialisation.

@@ -19,6 +19,7 @@ use crate::instances::history::Step;
 use crate::instances::journal::Journal;
 use crate::instances::pool_checks::PoolChecks;
 use crate::instances::standby::{StandbyReport, StandbyRequest, StandbyState};
+use crate::instances::wait_queue::WaitLimit;
 use crate::instances::{Kind, PoolKind, Pools};
 
 mod adoption;
@@ -67,6 +68,7 @@ pub(super) struct Dependencies {
     /// This node's generation: instances of an earlier one cannot belong to a start of this one.
     pub(super) generation: Generation,
     pub(super) settings: ExecutorSettings,
+    pub(super) wait_limit: WaitLimit,
     /// `node.start_timeout`.
     pub(super) start_timeout: Duration,
     /// The node's CPUs, rounded up.

@@ -1,6 +1,5 @@
-//! The slots of one instance key. Taking a slot involves no actor, and waiting invocations are served in FIFO order.
+//! The slots of one instance key. Taking a slot involves no actor, and `pool/waiting.rs` queues the invocations that find none.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,6 +16,7 @@ use super::history::History;
 use super::journal::{Entry, Journal};
 use super::pool_checks::PoolChecks;
 use super::stop_reason::StopReason;
+use super::wait_queue::WaitLimit;
 use crate::outlier::CallStats;
 
 mod affinity;
@@ -30,6 +30,7 @@ mod isolation;
 mod probation;
 mod rolling;
 mod status;
+mod waiting;
 
 pub use checkout::Checkout;
 use checkout::OnDrop;
@@ -43,13 +44,15 @@ use isolation::{Isolation, Tenancy};
 use probation::Probation;
 pub(crate) use status::InstanceStatus;
 pub use status::PoolStatus;
+use waiting::Queue;
+pub(crate) use waiting::SlotsElsewhere;
+pub use waiting::WaitError;
 
 /// The slots of one instance key. Only the executor adds and removes instances; any invocation takes slots.
 #[derive(Debug)]
 pub struct Pool {
     key: Mutex<InstanceKey>,
     concurrency: u32,
-    waiters_max: usize,
     pool_checks: PoolChecks,
     journal: Journal,
     history: History,
@@ -65,10 +68,10 @@ pub struct Pool {
     slots: Mutex<Slots>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Slots {
     instances: Vec<PooledInstance>,
-    waiters: VecDeque<Waiter>,
+    waiters: Queue,
     /// Sticky sessions that wait for a slot on their instance. Returning any slot wakes them.
     sticky_waiters: Vec<oneshot::Sender<()>>,
     isolation: Isolation,
@@ -124,35 +127,6 @@ enum PooledInstanceState {
     Draining,
 }
 
-#[derive(Debug)]
-struct Waiter {
-    since: Instant,
-    grant: oneshot::Sender<Grant>,
-}
-
-/// The result that is sent to a waiter.
-#[derive(Debug)]
-enum Grant {
-    Slot(Box<Checkout>),
-    Failed(Failure),
-    Closed,
-}
-
-/// Why a wait ended without a slot.
-#[derive(Debug, Clone, PartialEq)]
-pub enum WaitError {
-    /// The queue is full.
-    Full,
-    /// No slot became free in time.
-    TimedOut,
-    /// No instance was ready in time, and no start has failed.
-    NotStarted,
-    /// The function was replaced or deleted: look it up again.
-    Closed,
-    /// No instance is available, and the last start failed.
-    Failed(Failure),
-}
-
 /// How many instances the running and waiting invocations need.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct InstanceDemand {
@@ -165,7 +139,7 @@ impl Pool {
     pub(crate) fn new(
         key: InstanceKey,
         concurrency: u32,
-        waiters_max: usize,
+        wait_limit: WaitLimit,
         pool_checks: PoolChecks,
         journal: Journal,
         history: History,
@@ -173,7 +147,6 @@ impl Pool {
         Arc::new(Self {
             key: Mutex::new(key),
             concurrency,
-            waiters_max,
             pool_checks,
             journal,
             history,
@@ -182,7 +155,7 @@ impl Pool {
             has_working_peer: AtomicBool::new(false),
             stats: CallStats::default(),
             copies: Arc::default(),
-            slots: Mutex::default(),
+            slots: Mutex::new(Slots::new(wait_limit)),
         })
     }
 
@@ -207,53 +180,6 @@ impl Pool {
         checkout
     }
 
-    /// Takes a slot, or queues for one and asks the executor to check the pool.
-    ///
-    /// # Errors
-    /// [`WaitError`]; nothing ran.
-    ///
-    /// # Cancel safety
-    /// Dropping the future gives up the place in the queue; a slot that was granted meanwhile is passed on.
-    pub async fn checkout(self: &Arc<Self>, until: Instant) -> Result<Checkout, WaitError> {
-        let receiver = {
-            let mut slots = self.slots.lock();
-            if slots.is_closed {
-                return Err(WaitError::Closed);
-            }
-            if self.is_queue_empty(&mut slots)
-                && let Some(checkout) = self.take(&mut slots)
-            {
-                slots.note_need();
-                return Ok(checkout);
-            }
-            slots.drop_abandoned_waiters();
-            if slots.waiters.len() >= self.waiters_max {
-                let failure = slots.start_failure();
-                return Err(failure.map_or(WaitError::Full, WaitError::Failed));
-            }
-            let (grant, receiver) = oneshot::channel();
-            let since = Instant::now();
-            slots.waiters.push_back(Waiter { since, grant });
-            slots.note_need();
-            receiver
-        };
-        self.wait_for_grant(receiver, until).await
-    }
-
-    async fn wait_for_grant(
-        &self,
-        receiver: oneshot::Receiver<Grant>,
-        until: Instant,
-    ) -> Result<Checkout, WaitError> {
-        self.request_check();
-        match tokio::time::timeout_at(until, receiver).await {
-            Ok(Ok(Grant::Slot(checkout))) => Ok(*checkout),
-            Ok(Ok(Grant::Failed(failure))) => Err(WaitError::Failed(failure)),
-            Ok(Ok(Grant::Closed) | Err(_)) => Err(WaitError::Closed),
-            Err(_) => Err(self.slots.lock().timeout_error()),
-        }
-    }
-
     /// Why the last start failed; `None` while an instance is open.
     pub fn start_failure(&self) -> Option<Failure> {
         self.slots.lock().start_failure()
@@ -271,7 +197,6 @@ impl Pool {
     /// Returns the current and peak demand, and resets the peak.
     pub(crate) fn take_need(&self) -> InstanceDemand {
         let mut slots = self.slots.lock();
-        slots.drop_abandoned_waiters();
         let now = slots.need();
         let peak = std::mem::replace(&mut slots.needed, now).max(now);
         InstanceDemand {
@@ -287,18 +212,6 @@ impl Pool {
         slots.needed = slots.needed.max(needed);
     }
 
-    /// When the longest waiting invocation began to wait.
-    pub(crate) fn waited_since(&self) -> Option<Instant> {
-        let slots = self.slots.lock();
-        let oldest = [&slots.waiters, &slots.isolation.waiters]
-            .map(|queue| queue.iter().find(|waiter| !waiter.grant.is_closed()));
-        oldest
-            .into_iter()
-            .flatten()
-            .map(|waiter| waiter.since)
-            .min()
-    }
-
     /// Estimates how long the waiting invocations will hold their slots; `None` if nothing is known.
     pub(crate) fn expected_call_time(&self, now: Instant) -> Option<Duration> {
         let slots = self.slots.lock();
@@ -308,15 +221,6 @@ impl Pool {
         let last_release = open.map(|instance| instance.idle_since).max();
         let running_for = last_release.map(|time| now.saturating_duration_since(time));
         self.history.call_time().max(running_for)
-    }
-
-    /// Whether one more invocation may wait.
-    pub fn may_wait(&self) -> bool {
-        let mut slots = self.slots.lock();
-        if slots.waiters.len() >= self.waiters_max {
-            slots.drop_abandoned_waiters();
-        }
-        !slots.is_closed && slots.waiters.len() < self.waiters_max
     }
 
     /// The ids of the instances that are up.
@@ -372,13 +276,6 @@ impl Pool {
         self.grant(&mut slots, start_phases.as_ref());
     }
 
-    /// Fails all waiting invocations.
-    pub(crate) fn fail_waiters(&self, failure: &Failure) {
-        self.slots
-            .lock()
-            .end_waits(|| Grant::Failed(failure.clone()));
-    }
-
     /// Grants free slots to waiting invocations. Sweeps call this, because slots held for an earlier generation expire
     /// without an event.
     pub(crate) fn grant_waiters(self: &Arc<Self>) {
@@ -423,7 +320,7 @@ impl Pool {
             let free = match now {
                 Some(now) => instance.free(self.concurrency, now),
                 None if instance.busy >= self.concurrency => 0,
-                None => self.concurrency.saturating_sub(instance.used(FINISH_GRACE)),
+                None => self.concurrency.saturating_sub(instance.taken()),
             };
             instance.state == PooledInstanceState::Open && free > 0 && instance.frozen.is_none()
         });
@@ -443,6 +340,8 @@ impl Pool {
             start_phases: None,
             sent_at: None,
             is_server_error: None,
+            slot_use: None,
+            has_caller_left: false,
             is_returned: false,
             on_drop: OnDrop::Recycle,
         };
@@ -450,28 +349,11 @@ impl Pool {
         checkout
     }
 
-    /// Gives free slots to waiting invocations, the oldest first; `start_phases` are those of the start that they waited for.
+    /// Gives free slots to waiting invocations; `start_phases` are the phases of the start that they waited for.
     fn grant(self: &Arc<Self>, slots: &mut Slots, start_phases: Option<&Phases>) {
         self.grant_shared(slots, start_phases);
         if slots.has_isolated_jobs() {
             self.grant_isolated(slots);
-        }
-    }
-
-    fn grant_shared(self: &Arc<Self>, slots: &mut Slots, start_phases: Option<&Phases>) {
-        while let Some(waiter) = slots.waiters.front() {
-            if waiter.grant.is_closed() {
-                slots.waiters.pop_front();
-                continue;
-            }
-            let Some(mut checkout) = self.take(slots) else {
-                return;
-            };
-            let Some(waiter) = slots.waiters.pop_front() else {
-                return;
-            };
-            checkout.start_phases = start_phases.copied().map(Box::new);
-            slots.send_slot(waiter, checkout);
         }
     }
 
@@ -486,6 +368,11 @@ impl Pool {
             if let Some(is_server_error) = checkout.is_server_error {
                 let has_working_peer = self.has_working_peer.load(Ordering::Relaxed);
                 slots.note_response(id, is_server_error, has_working_peer, now);
+            }
+            if let Some(slot_use) = checkout.slot_use {
+                let instances = u32::try_from(slots.instances.len()).unwrap_or(u32::MAX);
+                let count = instances.saturating_mul(self.concurrency);
+                (slots.waiters).finish(slot_use, checkout.has_caller_left, count, now);
             }
             let is_draining = give_back(&mut slots, id, is_healthy, now);
             if !slots.waiters.is_empty() || !slots.isolation.waiters.is_empty() {
@@ -522,11 +409,31 @@ fn give_back(slots: &mut Slots, id: &InstanceId, is_healthy: bool, now: Instant)
         request.apply(instance, now);
     }
     let is_draining = instance.state == PooledInstanceState::Draining;
+    if is_draining {
+        instance.invoke.close_abandoned_calls();
+    }
     slots.busy = slots.busy.saturating_sub(1);
     is_draining
 }
 
 impl Slots {
+    fn new(wait_limit: WaitLimit) -> Self {
+        Self {
+            instances: Vec::new(),
+            waiters: Queue::new(wait_limit),
+            sticky_waiters: Vec::new(),
+            isolation: Isolation::new(wait_limit),
+            drain_request: None,
+            is_closed: false,
+            start_failure: None,
+            starting: 0,
+            starting_since: None,
+            busy: 0,
+            needed: 0,
+            forecast: None,
+        }
+    }
+
     fn note_need(&mut self) {
         self.needed = self.needed.max(self.need());
     }
@@ -563,36 +470,10 @@ impl Slots {
         self.instances[index].probation = probation;
     }
 
-    fn send_slot(&mut self, waiter: Waiter, checkout: Checkout) {
-        if let Err(Grant::Slot(mut unwanted)) = waiter.grant.send(Grant::Slot(Box::new(checkout))) {
-            // The waiter has just given up. Nothing ran, so the slot goes to the next one.
-            unwanted.is_returned = true;
-            give_back(self, &unwanted.id, true, Instant::now());
-        }
-    }
-
     /// Whether a job waits for an instance of its own, or an instance is still reserved for one.
     fn has_isolated_jobs(&self) -> bool {
         let is_reserved = |instance: &PooledInstance| instance.tenancy == Tenancy::Reserved;
         !self.isolation.waiters.is_empty() || self.instances.iter().any(is_reserved)
-    }
-
-    /// Sends the same result to all waiting invocations.
-    fn end_waits(&mut self, result: impl Fn() -> Grant) {
-        for waiter in self
-            .waiters
-            .drain(..)
-            .chain(self.isolation.waiters.drain(..))
-        {
-            // The send fails only if the waiter has given up.
-            let _ = waiter.grant.send(result());
-        }
-    }
-
-    fn drop_abandoned_waiters(&mut self) {
-        for queue in [&mut self.waiters, &mut self.isolation.waiters] {
-            queue.retain(|waiter| !waiter.grant.is_closed());
-        }
     }
 
     fn has_open(&self) -> bool {
@@ -605,15 +486,6 @@ impl Slots {
         let failure = self.start_failure.as_ref();
         failure.filter(|_| !self.has_open()).cloned()
     }
-
-    /// The error for a wait that timed out.
-    fn timeout_error(&self) -> WaitError {
-        match (self.has_open(), &self.start_failure) {
-            (true, _) => WaitError::TimedOut,
-            (false, Some(failure)) => WaitError::Failed(failure.clone()),
-            (false, None) => WaitError::NotStarted,
-        }
-    }
 }
 
 impl PooledInstance {
@@ -625,6 +497,12 @@ impl PooledInstance {
     /// Counts the slots in use, including calls that responded at least `age_min` ago but are still running.
     fn used(&self, age_min: Duration) -> u32 {
         self.busy + self.invoke.unfinished_calls(age_min)
+    }
+
+    /// Counts the slots that no further call can take. This includes calls that the instance may still run for callers that
+    /// have left.
+    fn taken(&self) -> u32 {
+        self.used(FINISH_GRACE) + self.invoke.abandoned_calls()
     }
 
     /// Counts the calls and private connections that keep the instance from being idle.
@@ -650,7 +528,7 @@ impl PooledInstance {
             .filter(|(_, until)| now < *until)
             .map_or(0, |(slots, _)| slots);
         concurrency
-            .saturating_sub(self.used(FINISH_GRACE))
+            .saturating_sub(self.taken())
             .saturating_sub(inherited)
     }
 }

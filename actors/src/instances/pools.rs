@@ -8,6 +8,7 @@ use protocol::InstanceKey;
 
 use super::pool::{Pool, PoolStatus};
 use super::runs::Runs;
+use super::wait_queue::WaitLimit;
 
 /// The pools of every pooled function this node knows; cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -60,10 +61,16 @@ impl PoolKind {
         }
     }
 
+    /// Whether one more call may wait.
     pub(crate) fn may_wait(&self) -> bool {
+        !self.is_closed() && self.reached_limit().is_none()
+    }
+
+    /// The limit that keeps further calls from waiting, if any does.
+    pub(crate) fn reached_limit(&self) -> Option<WaitLimit> {
         match self {
-            Self::Pool(pool) => pool.may_wait(),
-            Self::Runs(runs) => runs.may_wait(),
+            Self::Pool(pool) => pool.reached_limit(),
+            Self::Runs(runs) => runs.reached_limit(),
         }
     }
 

@@ -3,41 +3,61 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use protocol::InstanceKey;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::budget::{Budget, Reservation};
 use super::pool::{PoolStatus, WaitError};
 use super::pool_checks::PoolChecks;
+use super::wait_queue::{SlotUse, Ticket, WaitLimit, WaitQueue, Waiter};
+
+type Grant = Result<SlotUse, WaitError>;
 
 /// The runs of one instance key.
 #[derive(Debug)]
 pub struct Runs {
     key: InstanceKey,
     memory_mb: u32,
-    waiters_max: usize,
     budget: Budget,
     pool_checks: PoolChecks,
-    permits: Arc<Semaphore>,
+    slots: Mutex<Slots>,
     is_closed: watch::Sender<bool>,
-    max: AtomicU32,
-    /// Permits to discard when they are returned, as `max` was lowered while they were in use.
-    owed: AtomicU32,
     running: AtomicU32,
     waiting: AtomicUsize,
-    /// Waiting invocations that have a permit, but no share of the node's budget yet.
+    /// Waiting invocations that have a slot, but no share of the node's budget yet.
     without_budget: AtomicUsize,
     /// Whether an invocation has requested a check since the last sweep, which makes the pool active.
     is_check_requested: AtomicBool,
 }
 
-/// A permit for one run. Dropping it releases its reservation.
+/// One slot for each run that `max` allows.
+#[derive(Debug)]
+struct Slots {
+    max: u32,
+    /// Exceeds `max` if that was lowered while the slots were in use.
+    taken: u32,
+    /// A send cannot fail, because an invocation leaves the queue before it drops its receiver.
+    waiters: WaitQueue<oneshot::Sender<Grant>>,
+}
+
+/// A place in the queue, and later a slot. Dropping it gives up either.
+#[derive(Debug)]
+struct Claim {
+    runs: Arc<Runs>,
+    ticket: Ticket,
+    receiver: oneshot::Receiver<Grant>,
+    slot_use: Option<SlotUse>,
+    is_finished: bool,
+}
+
+/// A permit for one run. Dropping it without [`RunPermit::finish`] means that the caller has left.
 #[derive(Debug)]
 pub struct RunPermit {
-    runs: Arc<Runs>,
-    permit: Option<OwnedSemaphorePermit>,
+    // Declared first, so that the next run finds the memory free.
     _reservation: Reservation,
+    claim: Claim,
 }
 
 /// Counts one waiting invocation until it is dropped.
@@ -55,20 +75,21 @@ impl Runs {
         key: InstanceKey,
         memory_mb: u32,
         max: u32,
-        waiters_max: usize,
+        wait_limit: WaitLimit,
         budget: Budget,
         pool_checks: PoolChecks,
     ) -> Arc<Self> {
         Arc::new(Self {
             key,
             memory_mb,
-            waiters_max,
             budget,
             pool_checks,
-            permits: Arc::new(Semaphore::new(max as usize)),
+            slots: Mutex::new(Slots {
+                max,
+                taken: 0,
+                waiters: WaitQueue::new(wait_limit),
+            }),
             is_closed: watch::Sender::new(false),
-            max: AtomicU32::new(max),
-            owed: AtomicU32::new(0),
             running: AtomicU32::new(0),
             waiting: AtomicUsize::new(0),
             without_budget: AtomicUsize::new(0),
@@ -76,18 +97,19 @@ impl Runs {
         })
     }
 
-    /// Waits for the right to run once; the oldest invocation gets it first.
+    /// Waits for the right to run once.
     ///
     /// # Errors
     /// [`WaitError`]; nothing ran.
     ///
     /// # Cancel safety
     /// Dropping the future gives up the place in the queue.
-    pub async fn permit(self: &Arc<Self>, until: Instant) -> Result<RunPermit, WaitError> {
+    pub(crate) async fn permit(
+        self: &Arc<Self>,
+        waiter: Waiter,
+        until: Instant,
+    ) -> Result<RunPermit, WaitError> {
         let _waiting = WaiterGuard::count(&self.waiting);
-        if self.waiting() > self.waiters_max {
-            return Err(WaitError::Full);
-        }
         if !self.is_check_requested.swap(true, Ordering::AcqRel) {
             self.pool_checks.request(self.key);
         }
@@ -97,31 +119,31 @@ impl Runs {
                 biased;
                 // Waiting invocations look the function up again. The sender lives in `self`, so the wait cannot fail.
                 _ = is_closed.wait_for(|is_closed| *is_closed) => Err(WaitError::Closed),
-                granted = self.granted() => Ok(granted),
+                granted = self.granted(waiter) => granted,
             }
         };
-        let (permit, reservation) = tokio::time::timeout_at(until, granted)
+        let (claim, reservation) = tokio::time::timeout_at(until, granted)
             .await
             .map_err(|_| WaitError::TimedOut)??;
         self.running.fetch_add(1, Ordering::AcqRel);
         Ok(RunPermit {
-            runs: Arc::clone(self),
-            permit,
             _reservation: reservation,
+            claim,
         })
     }
 
-    async fn granted(&self) -> (Option<OwnedSemaphorePermit>, Reservation) {
-        // The semaphore is never closed, so there is always a permit.
-        let permit = Arc::clone(&self.permits).acquire_owned().await.ok();
+    async fn granted(self: &Arc<Self>, waiter: Waiter) -> Result<(Claim, Reservation), WaitError> {
+        let mut claim = self.join(waiter);
+        let grant = (&mut claim.receiver).await;
+        claim.slot_use = Some(grant.unwrap_or(Err(WaitError::Closed))?);
         if let Some(reservation) = self.budget.reserve_for(self.key, self.memory_mb) {
-            return (permit, reservation);
+            return Ok((claim, reservation));
         }
         let _without_budget = WaiterGuard::count(&self.without_budget);
         loop {
             let freed = self.budget.freed();
             if let Some(reservation) = self.budget.reserve_for(self.key, self.memory_mb) {
-                return (permit, reservation);
+                return Ok((claim, reservation));
             }
             // Ask the executor to evict idle instances of other functions.
             self.pool_checks.request(self.key);
@@ -129,9 +151,29 @@ impl Runs {
         }
     }
 
+    fn join(self: &Arc<Self>, waiter: Waiter) -> Claim {
+        let (sender, receiver) = oneshot::channel();
+        let now = Instant::now();
+        let mut slots = self.slots.lock();
+        let limit = slots.waiters.limit();
+        let ticket = slots.waiters.push(waiter, sender, now, |rejected| {
+            let _ = rejected.send(Err(WaitError::Full(limit)));
+        });
+        slots.grant(now);
+        drop(slots);
+        Claim {
+            runs: Arc::clone(self),
+            ticket,
+            receiver,
+            slot_use: None,
+            is_finished: false,
+        }
+    }
+
     /// How many more runs may begin now.
     pub fn free(&self) -> u32 {
-        u32::try_from(self.permits.available_permits()).unwrap_or(u32::MAX)
+        let slots = self.slots.lock();
+        slots.max.saturating_sub(slots.taken)
     }
 
     /// Runs under way.
@@ -157,9 +199,11 @@ impl Runs {
         }
     }
 
-    /// Whether one more invocation may wait.
-    pub fn may_wait(&self) -> bool {
-        self.waiting() < self.waiters_max
+    /// The limit that keeps further calls from waiting, if any does.
+    pub(crate) fn reached_limit(&self) -> Option<WaitLimit> {
+        let slots = self.slots.lock();
+        let queue = &slots.waiters;
+        queue.is_full(Instant::now()).then(|| queue.limit())
     }
 
     pub(crate) fn needs_room(&self) -> bool {
@@ -175,25 +219,9 @@ impl Runs {
 
     /// Applies a changed `max`.
     pub(crate) fn set_max(&self, max: u32) {
-        let before = self.max.swap(max, Ordering::AcqRel);
-        if max > before {
-            // First cancel the discarding of permits that are still in use.
-            let more = max - before;
-            let mut cancelled = 0;
-            let reduce = |owed: u32| {
-                cancelled = owed.min(more);
-                Some(owed - cancelled)
-            };
-            let _ = self
-                .owed
-                .try_update(Ordering::AcqRel, Ordering::Acquire, reduce);
-            self.permits.add_permits((more - cancelled) as usize);
-        } else if max < before {
-            let fewer = before - max;
-            let discarded =
-                u32::try_from(self.permits.forget_permits(fewer as usize)).unwrap_or(fewer);
-            self.owed.fetch_add(fewer - discarded, Ordering::AcqRel);
-        }
+        let mut slots = self.slots.lock();
+        slots.max = max;
+        slots.grant(Instant::now());
     }
 
     /// Rejects further runs, because the function was replaced or deleted.
@@ -211,20 +239,42 @@ impl Runs {
     }
 }
 
+impl Slots {
+    fn grant(&mut self, now: Instant) {
+        while self.taken < self.max
+            && let Some((waiter, slot_use)) = self.waiters.pop(now)
+        {
+            self.taken += 1;
+            let _ = waiter.send(Ok(slot_use));
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let now = Instant::now();
+        let mut slots = self.runs.slots.lock();
+        slots.waiters.abandon(self.ticket, now);
+        let unread = self.receiver.try_recv().ok().and_then(Result::ok);
+        if let Some(slot_use) = self.slot_use.or(unread) {
+            let max = slots.max;
+            slots.waiters.finish(slot_use, !self.is_finished, max, now);
+            slots.taken -= 1;
+            slots.grant(now);
+        }
+    }
+}
+
+impl RunPermit {
+    /// Returns the permit after its run.
+    pub(crate) fn finish(mut self) {
+        self.claim.is_finished = true;
+    }
+}
+
 impl Drop for RunPermit {
     fn drop(&mut self) {
-        self.runs.running.fetch_sub(1, Ordering::AcqRel);
-        let decrement = |owed: u32| owed.checked_sub(1);
-        let is_owed = self
-            .runs
-            .owed
-            .try_update(Ordering::AcqRel, Ordering::Acquire, decrement)
-            .is_ok();
-        if let Some(permit) = self.permit.take()
-            && is_owed
-        {
-            permit.forget();
-        }
+        self.claim.runs.running.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -1,14 +1,16 @@
 //! The state that an invocation keeps across its attempts.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use protocol::invocation::Body;
-use protocol::{Effect, Failure, Function, NodeId, Phases};
+use protocol::{Effect, Failure, Function, Invocation, NodeId, Phases};
 use providers::Error as ProviderError;
 use tokio::time::Instant;
 
 use super::wait::Returns;
 use super::{AttemptOutcome, Detach, Job, micros};
+use crate::instances::wait_queue::Waiter;
 use crate::instances::{Checkout, Pool, WaitError};
 
 /// What happens if an invocation is dropped after the function has received it.
@@ -25,6 +27,8 @@ pub(super) enum Mode {
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) begun: Instant,
+    /// The time that a forwarded invocation spent on other nodes.
+    pub(super) waited_before: Duration,
     pub(super) phases: Phases,
     /// Peers that rejected the invocation and are not tried again.
     pub(super) refused_by: Vec<NodeId>,
@@ -33,7 +37,7 @@ pub(super) struct Attempt {
     /// Peers that declined the call because of their load. They are used only as a last resort.
     pub(super) declined_by: Vec<NodeId>,
     pub(super) is_refused_here: bool,
-    /// Whether the call abandons its wait for a node's first instance once another node has a free slot.
+    /// Whether the call leaves its queue once another node has a free slot.
     pub(super) may_return: bool,
     pub(super) returns: Returns,
     /// Whether a node failed to pull the image. The call is then routed only to nodes that have it.
@@ -65,6 +69,7 @@ impl Attempt {
         };
         Self {
             begun: Instant::now(),
+            waited_before: Duration::ZERO,
             phases: Phases::default(),
             refused_by: Vec::new(),
             without_slot: Vec::new(),
@@ -96,17 +101,38 @@ impl Attempt {
         self.job.as_deref().is_some_and(Job::is_isolated)
     }
 
+    /// When the invocation entered the cluster.
+    pub(super) fn entered_at(&self) -> Instant {
+        (self.begun.checked_sub(self.waited_before)).unwrap_or(self.begun)
+    }
+
+    pub(super) fn waiter(&self, invocation: &Invocation) -> Waiter {
+        Waiter {
+            since: self.entered_at(),
+            payload_bytes: invocation.payload.len(),
+            is_job: self.job.is_some(),
+            may_move: self.may_return,
+        }
+    }
+
     /// Takes a slot of the pool, or a whole instance for an isolated job.
     pub(super) async fn checkout(
         &self,
         pool: &Arc<Pool>,
+        invocation: &Invocation,
         until: Instant,
     ) -> Result<Checkout, WaitError> {
+        let waiter = self.waiter(invocation);
         if self.is_isolated() {
-            pool.checkout_isolated(until).await
+            pool.checkout_isolated(waiter, until).await
         } else {
-            pool.checkout(until).await
+            pool.checkout_for(waiter, until).await
         }
+    }
+
+    /// Whether the call continues in a task, because its caller has left.
+    pub(super) fn has_caller_left(&self) -> bool {
+        self.detach.as_ref().is_some_and(Detach::has_caller_left)
     }
 
     /// Records whether the function is running the call, in which case it continues if the caller disconnects.

@@ -6,6 +6,7 @@ use catalog::registry::RegisteredFunction;
 use protocol::{Component, ErrorCode, Failure, Reason};
 use tokio::time::timeout_at;
 
+use super::wait::{busy, queue_full};
 use super::{Attempt, Invoker, refusal};
 use crate::instances::{Kind, PoolKind};
 use crate::router::pick::{Choice, Local, PickRequest, Remote, ShedReason, pick};
@@ -187,15 +188,17 @@ fn narrow(local: &mut Local, peers: &mut [Remote], attempt: &Attempt) {
     }
 }
 
-/// Like [`shed`], but prefers the local pool's start failure, if there is one.
+/// Like [`shed`], but prefers the local pool's start failure, and then the limit of its queue.
 pub(super) fn shed_at(
     why: ShedReason,
     registered: &RegisteredFunction,
     pool: &PoolKind,
 ) -> Failure {
-    let pool = pool.pool().filter(|_| why != ShedReason::NoSite);
-    let failure = pool.and_then(|pool| pool.start_failure());
-    failure.unwrap_or_else(|| shed(why, registered))
+    let startable = pool.pool().filter(|_| why != ShedReason::NoSite);
+    let limit = (pool.reached_limit()).filter(|_| why == ShedReason::FunctionBusy);
+    (startable.and_then(|pool| pool.start_failure()))
+        .or_else(|| limit.map(|limit| queue_full(limit, &registered.function)))
+        .unwrap_or_else(|| shed(why, registered))
 }
 
 /// The failure for an invocation that no node accepts.
@@ -204,13 +207,9 @@ pub(super) fn shed(why: ShedReason, registered: &RegisteredFunction) -> Failure 
     let id = &function.function_id;
     let space = &function.space;
     match why {
-        ShedReason::FunctionBusy => {
-            let max = function.scaling().max;
-            let message = format!(
-                "all instances of function {id} in space {space} are busy (scaling.max is {max}) and no more invocations may wait"
-            );
-            refusal(ErrorCode::FunctionBusy, Component::Function, message).retry_after_ms(1000)
-        }
+        ShedReason::FunctionBusy => busy(format!(
+            "function {id} in space {space} has no free slot on the nodes that could be reached"
+        )),
         ShedReason::NoRoom => {
             let memory_mb = function.limits().memory_mb;
             let message = format!(

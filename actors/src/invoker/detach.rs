@@ -28,6 +28,7 @@ pub(super) struct Detach(Arc<Shared>);
 struct Shared {
     /// Whether the function is running the call. If not, the call is cancelled with its caller.
     is_running: AtomicBool,
+    has_caller_left: AtomicBool,
     /// Whether a streamed response is read to its end.
     reads_stream: bool,
     /// The deadline of the calling function, at which the call is stopped.
@@ -71,7 +72,8 @@ impl Invoker {
 }
 
 impl Detach {
-    /// Returns `None` if closing the connection is enough to cancel the function's calls.
+    /// Returns `None` if a call can be dropped. That stops a `stdio` run, and a server with several slots counts its abandoned
+    /// calls itself, which saves the allocations here.
     pub(super) fn of(
         function: &Function,
         trace: &TraceContext,
@@ -84,6 +86,7 @@ impl Detach {
         };
         Some(Self(Arc::new(Shared {
             is_running: AtomicBool::new(false),
+            has_caller_left: AtomicBool::new(false),
             reads_stream,
             caller_deadline: trace.caller_deadline(),
             tasks: tasks.clone(),
@@ -92,6 +95,10 @@ impl Detach {
 
     pub(super) fn set_running(&self, is_running: bool) {
         self.0.is_running.store(is_running, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_caller_left(&self) -> bool {
+        self.0.has_caller_left.load(Ordering::Relaxed)
     }
 
     pub(super) fn call<T>(self, call: impl Future<Output = T> + Send + 'static) -> Detachable<T> {
@@ -156,6 +163,7 @@ impl<T> Drop for Detachable<T> {
             return;
         };
         let detach = self.detach.clone();
+        detach.0.has_caller_left.store(true, Ordering::Relaxed);
         // Finish only the current attempt, since nobody waits for a retry.
         self.detach.spawn(poll_fn(move |context| {
             if call.as_mut().poll(context).is_pending() && detach.is_running() {

@@ -2,6 +2,7 @@
 //! interrupted calls.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use catalog::registry::RegisteredFunction;
 use cluster::peer::Error as PeerError;
@@ -15,11 +16,15 @@ use tracing::Instrument;
 
 use super::decline::{DECLINES_MAX, is_declined};
 use super::request_stream::is_upload;
+use super::wait::{is_returned, wait_deadline};
 use super::{Attempt, AttemptOutcome, CompletedInvocation, Invoker, micros, transient_failure};
 use crate::instances::PoolKind;
 use crate::outlier;
 use crate::router::PeerRoute;
 use crate::router::slots::{Counts, Slots};
+
+/// Deadlines cross the network in whole milliseconds, so a wait on a peer can end slightly early.
+const DEADLINE_TOLERANCE: Duration = Duration::from_millis(5);
 
 /// A call that was sent to a peer.
 struct Forwarded<'a> {
@@ -31,6 +36,8 @@ struct Forwarded<'a> {
     registered: &'a RegisteredFunction,
     /// The time until the peer replied, in microseconds.
     took_us: u64,
+    /// Whether the call has no time left to wait for a slot.
+    is_wait_over: bool,
 }
 
 impl Invoker {
@@ -56,7 +63,7 @@ impl Invoker {
         };
         attempt.is_forwarded = true;
         let in_flight = route.health.begin();
-        attempt.may_return = may_start && self.may_return(registered, attempt);
+        attempt.may_return = may_start && attempt.returns.has_more();
         let may_decline = self.may_decline(id, may_start, registered, attempt);
         let sent = route.slots_or_new(registered.key).note_sent();
         let (span, trace) = self.span(
@@ -79,6 +86,7 @@ impl Invoker {
             call: invocation.call.clone(),
             may_start,
             may_return: attempt.may_return,
+            waited_ms: may_start.then(|| duration_ms(begun - attempt.entered_at())),
             may_decline,
             trace,
             caller_remaining_ms: caller_remaining.map(duration_ms),
@@ -92,7 +100,17 @@ impl Invoker {
         );
         // The peer continues an abandoned call by itself. Detach here only to keep holding a concurrency permit.
         attempt.set_running(attempt.holds_permit);
-        let result = call.instrument(span).await;
+        let call = call.instrument(span);
+        let result = if may_start && attempt.holds_permit {
+            let withdraw = Box::pin(self.withdraw_when_caller_leaves(id, &invocation.id, attempt));
+            tokio::select! {
+                biased;
+                result = call => result,
+                never = withdraw => match never {},
+            }
+        } else {
+            call.await
+        };
         attempt.set_running(false);
         drop(sent);
         let took_us = micros(begun.elapsed());
@@ -122,6 +140,9 @@ impl Invoker {
                     may_start,
                     registered,
                     took_us,
+                    is_wait_over: may_start
+                        && Instant::now() + DEADLINE_TOLERANCE
+                            >= wait_deadline(&registered.function, invocation),
                 };
                 forwarded.on_reply(head, body, attempt)
             }
@@ -196,12 +217,10 @@ impl Forwarded<'_> {
             may_start,
             registered,
             took_us,
+            is_wait_over,
         } = self;
         let ReplyHead {
-            outcome,
-            phases,
-            instances,
-            ..
+            outcome, phases, ..
         } = head;
         attempt.phases = Phases {
             route: attempt.phases.route,
@@ -243,13 +262,14 @@ impl Forwarded<'_> {
                 attempt.without_slot.push(id.clone());
                 attempt.retry(failure.at_node(peer))
             }
-            ReplyOutcome::Failed(failure)
-                if failure.code == ErrorCode::FunctionBusy
-                    && attempt.may_return
-                    && instances == 0
-                    && attempt.returns.accepts(&failure) =>
-            {
+            ReplyOutcome::Failed(failure) if attempt.may_return && is_returned(&failure) => {
                 attempt.on_returned()
+            }
+            // Another node would only replace the reason with one of its own.
+            ReplyOutcome::Failed(failure)
+                if failure.code == ErrorCode::FunctionBusy && is_wait_over =>
+            {
+                AttemptOutcome::Failed(failure.at_node(peer))
             }
             ReplyOutcome::Failed(failure) => {
                 attempt.needs_image |= failure.code == ErrorCode::ImageNotFound;
@@ -279,7 +299,10 @@ impl Forwarded<'_> {
 fn is_specific_to_node(code: ErrorCode) -> bool {
     !matches!(
         code,
-        ErrorCode::StartFailed | ErrorCode::PayloadTooLarge | ErrorCode::InvalidRequest
+        ErrorCode::StartFailed
+            | ErrorCode::PayloadTooLarge
+            | ErrorCode::InvalidRequest
+            | ErrorCode::Cancelled
     )
 }
 

@@ -14,10 +14,11 @@ use tracing::Instrument;
 
 use super::affinity::is_sticky;
 use super::request_stream::is_upload;
-use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, spans, transient_failure};
+use super::wait::wait_deadline;
+use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, spans};
 use crate::function_log;
 use crate::function_log::FailedCall;
-use crate::instances::{Checkout, Kind, Pool, PoolKind, Runs, THAW_TIMEOUT, WaitError};
+use crate::instances::{Checkout, Kind, Pool, PoolKind, Runs, THAW_TIMEOUT};
 
 impl Invoker {
     /// Waits for a slot or a start on this node, then runs.
@@ -28,19 +29,14 @@ impl Invoker {
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
-        // The wait ends early enough to leave the function its whole time limit.
-        let limit = registered.function.limits().timeout;
         let begun = Instant::now();
-        let until = Instant::from_std(invocation.deadline.instant())
-            .checked_sub(limit)
-            .unwrap_or(begun);
+        let until = wait_deadline(&registered.function, invocation);
         match pool {
             PoolKind::Pool(pool) => {
                 let (span, _) = self.span(|| wait_span(pool), &invocation.trace);
-                let waiting = self.wait_for_slot(pool, until, attempt);
-                let Some(waited) = waiting.instrument(span.clone()).await else {
-                    return attempt.on_returned();
-                };
+                let wait = attempt.checkout(pool, invocation, until);
+                let wait = self.watch_caller(wait, registered, invocation, attempt);
+                let waited = wait.instrument(span.clone()).await;
                 let waited_us = micros(begun.elapsed());
                 match waited {
                     Ok(checkout) => {
@@ -49,10 +45,7 @@ impl Invoker {
                         drop(span);
                         self.run(checkout, registered, invocation, attempt).await
                     }
-                    Err(error) => {
-                        let error = self.explain_timeout(error, registered);
-                        attempt.on_wait_error(error, registered, waited_us)
-                    }
+                    Err(error) => self.on_wait_error(error, registered, attempt, waited_us),
                 }
             }
             PoolKind::Runs(runs) => {
@@ -70,6 +63,9 @@ impl Invoker {
         invocation: &mut Invocation,
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
+        if attempt.job.is_some() {
+            checkout.note_job();
+        }
         // Boxed, so that the future of a warm call does not grow.
         if checkout.is_frozen()
             && let Err(failure) = Box::pin(self.thaw(&mut checkout, registered, attempt)).await
@@ -107,6 +103,9 @@ impl Invoker {
         spans::note_result(&span, &result);
         drop(span);
         attempt.set_running(false);
+        if attempt.has_caller_left() {
+            checkout.note_caller_left();
+        }
         invocation.trace = caller_trace;
         let run_us = micros(begun.elapsed());
         attempt.phases.run = Some(run_us);
@@ -237,11 +236,14 @@ impl Invoker {
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
         let begun = Instant::now();
-        let permit = match runs.permit(until).await {
+        let wait = runs.permit(attempt.waiter(invocation), until);
+        let waited = self
+            .watch_caller(wait, registered, invocation, attempt)
+            .await;
+        let permit = match waited {
             Ok(permit) => permit,
             Err(error) => {
-                let error = self.explain_timeout(error, registered);
-                return attempt.on_wait_error(error, registered, micros(begun.elapsed()));
+                return self.on_wait_error(error, registered, attempt, micros(begun.elapsed()));
             }
         };
         attempt.phases.queue = Some(micros(begun.elapsed()));
@@ -284,7 +286,7 @@ impl Invoker {
         let (phases, result) = launch.run(spec, invocation).instrument(span.clone()).await;
         spans::note_result(&span, &result);
         invocation.trace = caller_trace;
-        drop(permit);
+        permit.finish();
         attempt.phases.add_start(&phases);
         attempt.phases.run = phases.run;
         (self.parts.site_reader.condition).note_start(&registered.function, result.as_ref().err());
@@ -388,59 +390,9 @@ impl Attempt {
         }
     }
 
-    pub(super) fn on_wait_error(
-        &mut self,
-        error: WaitError,
-        registered: &RegisteredFunction,
-        waited_us: u64,
-    ) -> AttemptOutcome {
-        self.phases.queue = Some(waited_us);
-        // A call that moved between nodes has waited longer than in its last attempt.
-        let waited_ms = self.begun.elapsed().as_millis();
-        let function = &registered.function;
-        let id = &function.function_id;
-        let space = &function.space;
-        match error {
-            WaitError::Closed => AttemptOutcome::Retry(transient_failure(
-                "the function was replaced or deleted while the invocation waited",
-            )),
-            WaitError::Full => {
-                self.returns.is_full_here = true;
-                self.is_refused_here = true;
-                self.local_failures += 1;
-                let message = format!(
-                    "too many invocations of function {id} in space {space} wait for a slot"
-                );
-                AttemptOutcome::Retry(
-                    refusal(ErrorCode::FunctionBusy, Component::Function, message)
-                        .retry_after_ms(1000),
-                )
-            }
-            WaitError::TimedOut => {
-                let message = format!(
-                    "no slot of function {id} in space {space} became free within {waited_ms} ms"
-                );
-                AttemptOutcome::Failed(
-                    refusal(ErrorCode::FunctionBusy, Component::Function, message)
-                        .retry_after_ms(1000),
-                )
-            }
-            WaitError::NotStarted => {
-                let message = format!(
-                    "no instance of function {id} in space {space} was ready within {waited_ms} ms: it is still starting, or waits for other starts to end (executor.starts_max)"
-                );
-                AttemptOutcome::Failed(
-                    refusal(ErrorCode::Overloaded, Component::Provider, message)
-                        .retry_after_ms(1000),
-                )
-            }
-            WaitError::Failed(failure) => self.on_start_error(failure),
-        }
-    }
-
     /// Retries elsewhere if this node's engine failed or lacks the image. A program that fails to start would fail on
     /// every node.
-    fn on_start_error(&mut self, failure: Failure) -> AttemptOutcome {
+    pub(super) fn on_start_error(&mut self, failure: Failure) -> AttemptOutcome {
         match failure.code {
             ErrorCode::EngineUnavailable | ErrorCode::ImageNotFound => {
                 self.needs_image |= failure.code == ErrorCode::ImageNotFound;

@@ -59,7 +59,10 @@ impl Invoker {
     async fn serve_as(&self, head: InvokeHead, payload: Bytes, mode: Mode) -> (ReplyHead, Body) {
         let in_flight = self.parts.in_flight.track();
         let mut attempt = Attempt::new(mode);
-        attempt.may_return = head.may_return;
+        // A sender of version 0.2 states no waiting time, and would take a returned call for a rejected one.
+        attempt.may_return = head.may_return && head.waited_ms.is_some();
+        attempt.waited_before =
+            Duration::from_millis(head.waited_ms.unwrap_or(0)).min(REMAINING_MAX);
         let (span, trace) = self.span(
             || tracing::info_span!("serve", otel.kind = "server", function = %head.function_id, invocation = %head.invocation),
             &head.trace,

@@ -1,4 +1,4 @@
-//! Says what a full node lacks when a call has waited for an instance in vain.
+//! Says what was lacking when a call has waited for a slot in vain.
 
 use catalog::registry::RegisteredFunction;
 use protocol::{Component, ErrorCode};
@@ -7,6 +7,30 @@ use super::{Invoker, refusal};
 use crate::instances::{PoolKind, WaitError};
 
 impl Invoker {
+    /// Explains why the function does not get more instances.
+    pub(super) fn why_no_more_slots(&self, registered: &RegisteredFunction) -> String {
+        let function = &registered.function;
+        let limits = function.limits();
+        let max = function.scaling().max;
+        let pools = self.parts.pools.load();
+        let status = (pools.get(registered.key).map(PoolKind::status)).unwrap_or_default();
+        let on_peers = self.parts.routes.load().instances(registered.key);
+        let budget = &self.parts.site_reader.budget;
+        if status.starting > 0 {
+            "instances are still starting".to_owned()
+        } else if status.open.saturating_add(on_peers) >= max {
+            let concurrency = limits.concurrency;
+            format!(
+                "all instances are busy (scaling.max is {max}, and limits.concurrency is {concurrency})"
+            )
+        } else if budget.has_room(registered.key, limits.memory_mb) {
+            "all instances are busy, and no further one has started".to_owned()
+        } else {
+            "no further instance fits on the node (executor.memory_max and executor.instances_max)"
+                .to_owned()
+        }
+    }
+
     /// Replaces a timeout with the missing capacity, if that is why the pool has no instance.
     pub(super) fn explain_timeout(
         &self,

@@ -25,6 +25,7 @@ mod serving;
 mod spreading;
 mod starts;
 mod streams;
+mod waiting;
 
 type Outcome = Result<CompletedInvocation, Box<FailedInvocation>>;
 
@@ -491,6 +492,7 @@ fn parts_with(invoker: &Invoker, registry: Reader<Registry>) -> InvokerArgs {
         refusals_max: parts.refusals_max,
         quotas: None,
         in_flight: InFlight::default(),
+        calls: Arc::clone(&parts.calls),
         forwarded_calls: Arc::clone(&parts.forwarded_calls),
         outputs: parts.outputs.clone(),
         is_draining: Arc::default(),

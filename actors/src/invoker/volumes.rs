@@ -11,6 +11,7 @@ use protocol::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::wait::wait_deadline;
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal};
 use crate::instances::{PoolKind, WaitError};
 use crate::volumes::VolumeHold;
@@ -182,9 +183,9 @@ impl Invoker {
         if let Err(failure) = self.check_volume_node(function, volume) {
             return Ok(AttemptOutcome::Failed(failure));
         }
-        let until = Instant::from_std(invocation.deadline.instant())
-            .checked_sub(function.limits().timeout)
-            .unwrap_or(begun);
+        let until = wait_deadline(function, invocation);
+        // No other node can serve the call.
+        attempt.may_return = false;
         let pool = match self.open_pool(target, invocation.deadline, attempt).await {
             Ok(PoolKind::Pool(pool)) => pool,
             Ok(runs) => {
@@ -209,11 +210,14 @@ impl Invoker {
             };
             while is_target() && changes.changed().await.is_ok() {}
         };
-        let waited = tokio::select! {
-            biased;
-            waited = attempt.checkout(&pool, until) => waited,
-            () = replaced => Err(WaitError::Closed),
+        let wait = async {
+            tokio::select! {
+                biased;
+                waited = attempt.checkout(&pool, invocation, until) => waited,
+                () = replaced => Err(WaitError::Closed),
+            }
         };
+        let waited = self.watch_caller(wait, target, invocation, attempt).await;
         let waited_us = micros(begun.elapsed());
         Ok(match waited {
             Ok(checkout) => {
@@ -225,7 +229,7 @@ impl Invoker {
                 Some(why) if error == WaitError::NotStarted => {
                     AttemptOutcome::Failed(stopped(function, why))
                 }
-                _ => attempt.on_wait_error(self.explain_timeout(error, target), target, waited_us),
+                _ => self.on_wait_error(error, target, attempt, waited_us),
             },
         })
     }

@@ -1,36 +1,23 @@
-//! Abandons the wait for a node's first instance once another node has a free slot. When a burst is spread, short calls
-//! must not wait for a start or an image pull that takes longer than queueing at the running instances.
-
-use std::future::pending;
-use std::sync::Arc;
-use std::time::Duration;
+//! Turns the end of a wait without a slot into another attempt, or into a rejection that names the limit.
 
 use catalog::registry::RegisteredFunction;
-use protocol::{Component, ErrorCode, Failure, InstanceKey, NodeId, Reason};
-use tokio::time::{Instant, sleep_until};
+use protocol::{Component, ErrorCode, Failure, Function, Invocation, NodeId, Reason};
+use tokio::time::Instant;
 
-use super::{Attempt, AttemptOutcome, Invoker, refusal};
-use crate::instances::pool::PoolStatus;
-use crate::instances::{Checkout, Pool, WaitError};
-use crate::router::slots::Counts;
+use super::{Attempt, AttemptOutcome, Invoker, refusal, transient_failure};
+use crate::instances::WaitError;
+use crate::instances::wait_queue::WaitLimit;
 
-/// A start that has not begun by then probably lacks memory.
-const START_BEGINS_WITHIN: Duration = Duration::from_secs(1);
-
-/// A burst needs several rounds, because all waiting calls leave together and overflow the queue of the node with instances.
+/// How often a call may leave a queue for another node. Gossip can be stale, and each move sends the payload again.
 const RETURNS_MAX: u8 = 8;
 
-/// Nodes that know no reasons compare this text, so keep it until they cannot be neighbours.
-const RETURNED: &str =
-    "the node's first instance is still starting, and another node has a free slot";
-
-/// How often a call has abandoned a wait, and the nodes that may accept it after the next time.
+/// How often a call has left a queue, and the nodes that may accept it after the next time.
 #[derive(Debug, Default)]
 pub(super) struct Returns {
     count: u8,
     /// The peers that rejected the call only because their queue was full.
     pub(super) full_peers: Vec<NodeId>,
-    pub(super) is_full_here: bool,
+    is_full_here: bool,
 }
 
 impl Returns {
@@ -46,77 +33,56 @@ impl Returns {
     pub(super) fn forbid(&mut self) {
         self.count = RETURNS_MAX;
     }
-
-    /// Whether to treat the `function_busy` of a peer without instances as a return. Its queue may be full instead, and
-    /// repeating that would add to the overload.
-    pub(super) fn accepts(&self, failure: &Failure) -> bool {
-        !self.has_returned() || failure.has_reason(Reason::InstanceStarting)
-    }
 }
 
 impl Invoker {
-    /// Whether the invocation could go to a node with instances instead of waiting for a start.
-    pub(super) fn may_return(&self, registered: &RegisteredFunction, attempt: &Attempt) -> bool {
-        let pools = self.parts.pools.load();
-        let runs_here = (pools.get(registered.key)).is_some_and(|pool| pool.instances() > 0);
-        let has_instances = |counts: Counts| counts.instances > 0;
-        attempt.returns.has_more()
-            && (runs_here || self.any_peer(registered.key, attempt, has_instances))
-    }
-
-    /// Waits for a slot of the pool; `None` if the invocation should go to another node instead.
-    pub(super) async fn wait_for_slot(
+    pub(super) fn on_wait_error(
         &self,
-        pool: &Arc<Pool>,
-        until: Instant,
-        attempt: &Attempt,
-    ) -> Option<Result<Checkout, WaitError>> {
-        let has_instance = |status: &PoolStatus| status.open > status.throttled;
-        if !attempt.may_return || has_instance(&pool.status()) {
-            return Some(attempt.checkout(pool, until).await);
-        }
-        let free_elsewhere = async {
-            let begins_by = Instant::now() + START_BEGINS_WITHIN;
-            let mut changes = self.parts.routes.changes();
-            loop {
-                tokio::select! {
-                    Ok(()) = changes.changed() => {}
-                    () = sleep_until(begins_by), if Instant::now() < begins_by => {}
-                    else => pending().await,
-                }
-                let status = pool.status();
-                let has_free_slot = |counts: Counts| counts.free > 0;
-                // Stay until the start has begun. It continues, and serves later calls.
-                let may_leave = status.starting > 0 || Instant::now() >= begins_by;
-                if may_leave
-                    && !has_instance(&status)
-                    && self.any_peer(pool.key(), attempt, has_free_slot)
-                {
-                    return;
-                }
+        error: WaitError,
+        registered: &RegisteredFunction,
+        attempt: &mut Attempt,
+        waited_us: u64,
+    ) -> AttemptOutcome {
+        attempt.phases.queue = Some(waited_us);
+        // A call that moved between nodes has waited longer than in its last attempt.
+        let waited_ms = attempt.entered_at().elapsed().as_millis();
+        let function = &registered.function;
+        let id = &function.function_id;
+        let space = &function.space;
+        match self.explain_timeout(error, registered) {
+            WaitError::Moved => attempt.on_returned(),
+            WaitError::Closed => AttemptOutcome::Retry(transient_failure(
+                "the function was replaced or deleted while the invocation waited",
+            )),
+            WaitError::Full(limit) => {
+                attempt.returns.is_full_here = true;
+                attempt.is_refused_here = true;
+                attempt.local_failures += 1;
+                AttemptOutcome::Retry(queue_full(limit, function))
             }
-        };
-        tokio::select! {
-            biased;
-            waited = attempt.checkout(pool, until) => Some(waited),
-            () = free_elsewhere => None,
+            WaitError::TimedOut => {
+                let message = format!(
+                    "no slot of function {id} in space {space} became free within {waited_ms} ms, its start timeout: {}",
+                    self.why_no_more_slots(registered)
+                );
+                AttemptOutcome::Failed(busy(message))
+            }
+            WaitError::NotStarted => {
+                let message = format!(
+                    "no instance of function {id} in space {space} was ready within {waited_ms} ms: it is still starting, or waits for other starts to end (executor.starts_max)"
+                );
+                AttemptOutcome::Failed(
+                    refusal(ErrorCode::Overloaded, Component::Provider, message)
+                        .retry_after_ms(1000),
+                )
+            }
+            WaitError::Failed(failure) => attempt.on_start_error(failure),
         }
-    }
-
-    fn any_peer(&self, key: InstanceKey, attempt: &Attempt, test: impl Fn(Counts) -> bool) -> bool {
-        let routes = self.parts.routes.load();
-        routes.peers.values().any(|route| {
-            let slots = route.slots(key);
-            slots.is_some_and(|slots| test(slots.counts()) && slots.stats().symptom().is_none())
-                && route.is_usable()
-                && (!attempt.refused_by.contains(&route.peer.id)
-                    || attempt.returns.full_peers.contains(&route.peer.id))
-        })
     }
 }
 
 impl Attempt {
-    /// Reroutes a call that abandoned its wait, also to nodes that were full before. This does not count as a retry.
+    /// Reroutes a call that has left a queue, also to nodes that were full before. This does not count as a retry.
     pub(super) fn on_returned(&mut self) -> AttemptOutcome {
         self.returns.count += 1;
         let full_peers = std::mem::take(&mut self.returns.full_peers);
@@ -128,9 +94,35 @@ impl Attempt {
             self.local_failures = self.local_failures.saturating_sub(1);
         }
         self.is_forwarded = false;
-        let failure = refusal(ErrorCode::FunctionBusy, Component::Function, RETURNED)
-            .with_reason(Reason::InstanceStarting);
-
-        AttemptOutcome::Retry(failure.retry_after_ms(100))
+        let message = "the call left its queue, because another node has a free slot";
+        AttemptOutcome::Retry(busy(message).with_reason(Reason::SlotFreeElsewhere))
     }
+}
+
+/// When a wait must end to leave the function its whole time limit.
+pub(super) fn wait_deadline(function: &Function, invocation: &Invocation) -> Instant {
+    let deadline = Instant::from_std(invocation.deadline.instant());
+    (deadline.checked_sub(function.limits().timeout)).unwrap_or_else(Instant::now)
+}
+
+/// Whether a node handed a waiting call back, because another one has a free slot.
+pub(super) fn is_returned(failure: &Failure) -> bool {
+    failure.has_reason(Reason::SlotFreeElsewhere) || failure.has_reason(Reason::InstanceStarting)
+}
+
+pub(super) fn queue_full(limit: WaitLimit, function: &Function) -> Failure {
+    let limit = match limit {
+        WaitLimit::Calls(calls_max) => format!("{calls_max} calls (executor.waiters_max)"),
+        WaitLimit::Bytes(bytes_max) => {
+            format!("{} MiB (half of limits.bodies_max)", bytes_max >> 20)
+        }
+    };
+    busy(format!(
+        "too many calls wait for a slot of function {} in space {}: a node holds at most {limit}",
+        function.function_id, function.space
+    ))
+}
+
+pub(super) fn busy(message: impl Into<String>) -> Failure {
+    refusal(ErrorCode::FunctionBusy, Component::Function, message).retry_after_ms(1000)
 }

@@ -109,6 +109,7 @@ async fn forwarded_job_is_rejected_if_its_sender_does_not_confirm_the_start() {
         call: None,
         may_start: true,
         may_return: false,
+        waited_ms: None,
         may_decline: false,
         trace: request.trace,
         caller_remaining_ms: None,

@@ -33,6 +33,7 @@ use crate::executor;
 use crate::executor::joining::{JOIN_TIMEOUT, Joining};
 use crate::images::Images;
 use crate::instances::pool_checks::PoolChecks;
+use crate::instances::wait_queue::WaitLimit;
 use crate::instances::{Budget, Journal, Launchers, Pools};
 use crate::invoker::{self, InFlight, Invoker, TracePropagator};
 use crate::log_sweep::LogSweep;
@@ -141,6 +142,7 @@ struct Startup {
     actor_table: ActorTable,
     depths: Depths,
     in_flight: InFlight,
+    calls: Arc<CallMeters>,
 }
 
 impl Startup {
@@ -148,6 +150,7 @@ impl Startup {
         let settings = &parts.settings;
         let instances_max = u32::try_from(settings.executor.instances_max).unwrap_or(u32::MAX);
         let budget = Budget::new(parts.memory_max_mb, instances_max);
+        let registry = Publisher::new(Registry::default());
         let pools = Publisher::new(Pools::default());
         let routes = Publisher::new(RouteTable::default());
         let condition = Condition::new(Arc::clone(&parts.processors));
@@ -179,7 +182,8 @@ impl Startup {
                 pack_until: settings.executor.pack_until,
             },
             node_name: settings.node.name.as_str().into(),
-            registry: Publisher::new(Registry::default()),
+            calls: Arc::new(CallMeters::new(registry.reader())),
+            registry,
             pools,
             routes,
             budget,
@@ -248,6 +252,7 @@ impl Startup {
                 site_reader: self.site_reader.clone(),
                 generation: parts.generation,
                 settings: settings.executor.clone(),
+                wait_limit: WaitLimit::of(settings),
                 start_timeout: settings.node.start_timeout,
                 joined_by: self.joined_by(),
                 joining: Joining::new(parts.heartbeats.clone()),
@@ -372,7 +377,7 @@ impl Startup {
             backup,
             output,
             scaling,
-            calls: Arc::new(CallMeters::new(self.registry.reader())),
+            calls: self.calls,
             peers: self.peers,
             handlers,
             exposes_sign_up: settings.exposes_sign_up(),
@@ -415,6 +420,7 @@ impl Startup {
             forwarded_calls: limits::FairBudget::new(settings.cluster.peer_connections_max as u64),
             outputs: parts.outputs.clone(),
             is_draining: Arc::clone(self.actor_table.draining()),
+            calls: Arc::clone(&self.calls),
             joined_by: self.joined_by(),
             propagate: parts.propagate.clone(),
             tasks: TaskTracker::new(),

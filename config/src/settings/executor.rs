@@ -20,8 +20,9 @@ section! {
         /// more. With the native runtime, containers default to one start per CPU, at least 2, not counting starts that
         /// only wait. A space with no start in progress may exceed the limit by one, up to twice the limit in total.
         pub starts_max: Option<usize> = None,
-        /// Maximum invocations that wait for a free slot, per function. Further ones get 429.
-        pub waiters_max: usize = 256,
+        /// Maximum calls that wait for a free slot, per function. Beyond it, calls get 429. By default, memory is the limit
+        /// instead: the waiting calls of a function may take half of `limits.bodies_max`, which holds about 2,600 small ones.
+        pub waiters_max: Option<usize> = None,
         /// Fraction of `memory_max` up to which a node counts as lightly loaded. Cold starts are packed onto lightly
         /// loaded nodes.
         pub pack_until: f64 = 0.7,

@@ -50,6 +50,7 @@ macro_rules! kinds {
 kinds! {
     // actors
     StartJob = "start-job ", SMALL, secs(15);
+    WithdrawCall = "withdraw-call ", SMALL, secs(2);
     Standby = "standby ", LARGE, secs(2);
     ReadDisks = "disks", SMALL, secs(5);
     ExposesSignUp = "exposes-sign-up", SMALL, secs(2);

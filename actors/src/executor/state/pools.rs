@@ -311,7 +311,7 @@ impl PoolTable {
     fn open(&mut self, registered: &RegisteredFunction, dependencies: &Dependencies) -> PoolKind {
         let limits = registered.function.limits();
         let key = registered.key;
-        let waiters_max = dependencies.settings.waiters_max;
+        let wait_limit = dependencies.wait_limit;
         let pool_checks = dependencies.pool_checks.clone();
         if registered.function.is_pooled() {
             let journal = dependencies.journal.clone();
@@ -320,7 +320,7 @@ impl PoolTable {
             PoolKind::Pool(Pool::new(
                 key,
                 limits.concurrency,
-                waiters_max,
+                wait_limit,
                 pool_checks,
                 journal,
                 history.of_version(registered.function.version),
@@ -332,7 +332,7 @@ impl PoolTable {
                 key,
                 limits.memory_mb,
                 max,
-                waiters_max,
+                wait_limit,
                 budget,
                 pool_checks,
             ))

@@ -20,7 +20,7 @@ const COLD_CATCH_UP: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Queue {
     pub(super) waiters: usize,
-    /// How long the oldest call has waited.
+    /// How long the oldest call has waited, or would have if the calls were served in order.
     pub(super) waited_for: Duration,
     /// How long a call is expected to hold its slot.
     pub(super) call_time: Option<Duration>,

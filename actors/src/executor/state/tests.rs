@@ -88,6 +88,7 @@ impl StateFixture {
         let dependencies = Dependencies {
             generation: OWN,
             settings,
+            wait_limit: WaitLimit::of(&config::Settings::default()),
             start_timeout: Duration::from_secs(30),
             cpus: 2,
             cpu_bound_kinds: Vec::new(),

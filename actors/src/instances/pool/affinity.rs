@@ -36,7 +36,7 @@ impl Pool {
                     return Some(checkout);
                 }
                 slots.sticky_waiters.retain(|waiter| !waiter.is_closed());
-                if slots.sticky_waiters.len() >= self.waiters_max {
+                if slots.sticky_waiters.len() >= slots.waiters.limit().calls_max() {
                     return None;
                 }
                 let (sender, returned) = oneshot::channel();

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::freeze::Thaw;
 use super::{Pool, PooledInstanceState};
 use crate::instances::journal::Entry;
+use crate::instances::wait_queue::SlotUse;
 
 /// A slot in use. If it is dropped without [`Checkout::finish`] after the payload was handed over, its instance is recycled, which
 /// stops the call. [`Checkout::keep_instance_on_drop`] changes that.
@@ -26,6 +27,9 @@ pub struct Checkout {
     pub(super) sent_at: Option<Instant>,
     /// Whether the instance responded with a 5xx; `None` if it has not responded.
     pub(super) is_server_error: Option<bool>,
+    /// Set for a job, and for a call that waited.
+    pub(super) slot_use: Option<SlotUse>,
+    pub(super) has_caller_left: bool,
     pub(super) is_returned: bool,
     pub(super) on_drop: OnDrop,
 }
@@ -98,6 +102,19 @@ impl Checkout {
         self.pool.note_timeout(&self.id);
     }
 
+    /// Counts the slot towards the share of jobs, also if the job did not wait for it.
+    pub(crate) fn note_job(&mut self) {
+        if self.slot_use.is_none() {
+            let mut slots = self.pool.slots.lock();
+            self.slot_use = Some(slots.waiters.begin_job(Instant::now()));
+        }
+    }
+
+    /// Notes that nobody waits for the response any more.
+    pub(crate) fn note_caller_left(&mut self) {
+        self.has_caller_left = true;
+    }
+
     /// Notes how long the call took, and whether it failed.
     pub fn note_outcome(&self, micros: u64, has_failed: bool) {
         self.pool.stats.add(micros, has_failed);
@@ -135,6 +152,7 @@ impl Drop for Checkout {
                 until.is_none_or(|until| Instant::now().into_std() < until.instant())
             }
         };
+        self.has_caller_left |= self.sent_at.is_some();
         self.give_back(is_kept || self.sent_at.is_none());
     }
 }

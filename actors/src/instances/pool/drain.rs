@@ -3,7 +3,7 @@
 use protocol::InstanceId;
 use tokio::time::Instant;
 
-use super::{Grant, Pool, PooledInstance, PooledInstanceState};
+use super::{Pool, PooledInstance, PooledInstanceState, WaitError};
 use crate::instances::budget::Reservation;
 use crate::instances::stop_reason::StopReason;
 
@@ -78,7 +78,7 @@ impl Pool {
     /// Drains all instances because peers serve the function now, and lets waiting invocations choose a node again.
     pub(crate) fn hand_over(&self, reason: StopReason) {
         self.drain_all(reason);
-        self.slots.lock().end_waits(|| Grant::Closed);
+        self.slots.lock().end_waits(&WaitError::Closed);
     }
 
     /// Removes an instance, even a busy one, and returns its share of the budget.
@@ -89,6 +89,7 @@ impl Pool {
             .iter()
             .position(|instance| instance.id == *id)?;
         let instance = slots.instances.remove(index);
+        instance.invoke.close_abandoned_calls();
         slots.isolation.note_crash(id, instance.busy);
         slots.busy = slots.busy.saturating_sub(instance.busy);
         self.journal.close(&instance.entry);
@@ -102,7 +103,7 @@ impl Pool {
         for instance in &mut slots.instances {
             instance.state = PooledInstanceState::Draining;
         }
-        slots.end_waits(|| Grant::Closed);
+        slots.end_waits(&WaitError::Closed);
     }
 
     /// Whether the function was replaced or deleted.

@@ -323,8 +323,12 @@ impl PooledInstance {
         frozen.is_claimed
     }
 
-    /// Whether the instance is open, and has no private connection and no call, including calls of an earlier generation.
+    /// Whether the instance is open, and has no private connection and no call, including abandoned calls and
+    /// calls of an earlier generation.
     fn is_idle(&self) -> bool {
-        self.state == PooledInstanceState::Open && self.users() == 0 && self.inherited.is_none()
+        self.state == PooledInstanceState::Open
+            && self.users() == 0
+            && self.invoke.abandoned_calls() == 0
+            && self.inherited.is_none()
     }
 }

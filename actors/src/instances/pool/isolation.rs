@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::InstanceId;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Checkout, Pool, PooledInstanceState, Slots, WaitError, Waiter};
+use super::{Checkout, Pool, PooledInstanceState, Queue, Slots, WaitError};
+use crate::instances::wait_queue::{WaitLimit, Waiter};
 
 /// How long other calls have priority before an instance is emptied for the next job.
 const RESERVE_AFTER: Duration = Duration::from_secs(1);
@@ -18,9 +18,9 @@ const RESERVE_AFTER: Duration = Duration::from_secs(1);
 /// How many crashes are remembered. The calls of a crashed instance all fail within moments.
 const CRASHES_MAX: usize = 16;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Isolation {
-    pub(super) waiters: VecDeque<Waiter>,
+    pub(super) waiters: Queue,
     /// When the last isolated job finished.
     pub(super) finished_at: Option<Instant>,
     /// The instances that recently failed while they ran several calls, and when.
@@ -39,6 +39,14 @@ pub(super) enum Tenancy {
 }
 
 impl Isolation {
+    pub(super) fn new(wait_limit: WaitLimit) -> Self {
+        Self {
+            waiters: Queue::new(wait_limit),
+            finished_at: None,
+            shared_crashes: VecDeque::new(),
+        }
+    }
+
     /// Records that an instance failed while it ran `busy` calls.
     pub(super) fn note_crash(&mut self, id: &InstanceId, busy: u32) {
         if busy > 1 {
@@ -50,42 +58,34 @@ impl Isolation {
 }
 
 impl Pool {
-    /// Like [`Pool::checkout`], but waits for an idle instance, which then takes no other call.
+    /// Like [`Pool::checkout_for`], but waits for an idle instance, which then takes no other call.
     pub(crate) async fn checkout_isolated(
         self: &Arc<Self>,
+        waiter: Waiter,
         until: Instant,
     ) -> Result<Checkout, WaitError> {
-        let (grant, receiver) = oneshot::channel();
-        {
+        let place = {
             let mut slots = self.slots.lock();
             if slots.is_closed {
                 return Err(WaitError::Closed);
             }
-            slots.drop_abandoned_waiters();
-            if slots.isolation.waiters.len() >= self.waiters_max {
-                return Err(WaitError::Full);
-            }
-            let since = Instant::now();
-            slots.isolation.waiters.push_back(Waiter { since, grant });
+            let place = self.join(&mut slots, |slots| &mut slots.isolation.waiters, waiter);
             self.grant(&mut slots, None);
-        }
-        self.wait_for_grant(receiver, until).await
+            place
+        };
+        place.wait(until).await
     }
 
     /// Gives idle instances to the waiting jobs. If a backlog leaves none idle, reserves one.
     pub(super) fn grant_isolated(self: &Arc<Self>, slots: &mut Slots) {
         let now = Instant::now();
-        slots
-            .isolation
-            .waiters
-            .retain(|waiter| !waiter.grant.is_closed());
         while !slots.isolation.waiters.is_empty()
-            && let Some(index) = slots.claim_idle(now)
-            && let Some(waiter) = slots.isolation.waiters.pop_front()
+            && let Some(index) = slots.claim_idle(self.concurrency, now)
+            && let Some(waiter) = slots.isolation.waiters.pop_job()
         {
             let checkout = self.take_at(slots, index);
             slots.instances[index].tenancy = Tenancy::Exclusive;
-            slots.send_slot(waiter, checkout);
+            let _ = waiter.send(Ok(Box::new(checkout)));
         }
         slots.update_reservation(now);
     }
@@ -105,10 +105,11 @@ impl Checkout {
 
 impl Slots {
     /// Finds an open instance without calls, and claims it if it is frozen.
-    fn claim_idle(&mut self, now: Instant) -> Option<usize> {
+    fn claim_idle(&mut self, concurrency: u32, now: Instant) -> Option<usize> {
         self.instances.iter_mut().position(|instance| {
             instance.state == PooledInstanceState::Open
                 && instance.used(Duration::ZERO) == 0
+                && instance.invoke.abandoned_calls() < concurrency
                 && instance.inherited.is_none()
                 && instance
                     .probation
@@ -120,8 +121,7 @@ impl Slots {
 
     /// Keeps one instance for the waiting jobs, unless one of them is running or a new instance is on its way.
     fn update_reservation(&mut self, now: Instant) {
-        let waited_since = self.isolation.waiters.front().map(|waiter| waiter.since);
-        let Some(since) = waited_since else {
+        let Some(since) = self.isolation.waiters.waited_since() else {
             for instance in &mut self.instances {
                 if instance.tenancy == Tenancy::Reserved {
                     instance.tenancy = Tenancy::Shared;

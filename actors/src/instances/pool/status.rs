@@ -1,6 +1,5 @@
 //! Status snapshots of a pool and its instances.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -9,7 +8,7 @@ use protocol::api::ScalingForecast;
 use providers::FINISH_GRACE;
 use tokio::time::{Duration, Instant};
 
-use super::{FreezeState, Pool, PooledInstance, PooledInstanceState, Waiter};
+use super::{FreezeState, Pool, PooledInstance, PooledInstanceState};
 use crate::instances::budget::Reservation;
 use crate::instances::history::History;
 use crate::instances::stop_reason::StopReason;
@@ -80,15 +79,9 @@ impl Pool {
     pub fn status(&self) -> PoolStatus {
         let slots = self.slots.lock();
         let now = Instant::now();
-        let count = |queue: &VecDeque<Waiter>| {
-            queue
-                .iter()
-                .filter(|waiter| !waiter.grant.is_closed())
-                .count()
-        };
         let mut status = PoolStatus {
-            waiters: count(&slots.waiters),
-            isolated_waiters: count(&slots.isolation.waiters),
+            waiters: slots.waiters.len(),
+            isolated_waiters: slots.isolation.waiters.len(),
             is_closed: slots.is_closed,
             starting: slots.starting,
             starting_since: slots.starting_since,
@@ -96,9 +89,8 @@ impl Pool {
         };
         for instance in &slots.instances {
             status.up += 1;
-            let used = instance.used(FINISH_GRACE);
-            status.busy += used;
-            status.working += u32::from(used > 0);
+            status.busy += instance.taken();
+            status.working += u32::from(instance.used(FINISH_GRACE) > 0);
             if instance.state == PooledInstanceState::Open {
                 status.open += 1;
                 status.failing += u32::from(instance.health.is_failing());

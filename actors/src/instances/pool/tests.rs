@@ -10,12 +10,14 @@ use super::*;
 use crate::fixtures::{Echo, instance_id, journal};
 use crate::instances::Budget;
 
+mod waiting;
+
 fn pool(concurrency: u32, waiters_max: usize) -> Arc<Pool> {
     let key = InstanceKey::hash([b"key".as_slice()]);
     Pool::new(
         key,
         concurrency,
-        waiters_max,
+        WaitLimit::Calls(waiters_max),
         PoolChecks::default(),
         journal(),
         History::default(),
@@ -162,9 +164,9 @@ impl Model {
                             prop_assert!(!self.is_closed, "a closed pool gave a slot");
                             self.held.push(checkout);
                         }
-                        Err(WaitError::Full) => prop_assert!(self.waits.len() >= WAITERS_MAX),
-                        Err(WaitError::TimedOut | WaitError::NotStarted) => {
-                            prop_assert!(false, "no wait has timed out");
+                        Err(WaitError::Full(_)) => prop_assert!(self.waits.len() >= WAITERS_MAX),
+                        Err(WaitError::TimedOut | WaitError::NotStarted | WaitError::Moved) => {
+                            prop_assert!(false, "no wait has timed out or may move");
                         }
                         Err(WaitError::Closed | WaitError::Failed(_)) => {}
                     }
@@ -331,9 +333,9 @@ async fn abandoned_waiter_frees_its_queue_place() {
             .poll(&mut Context::from_waker(Waker::noop()))
             .is_pending()
     );
-    assert!(!pool.may_wait());
+    assert_eq!(pool.reached_limit(), Some(WaitLimit::Calls(1)));
     drop(gave_up);
-    assert!(pool.may_wait(), "the queue is empty again");
+    assert_eq!(pool.reached_limit(), None, "the queue is empty again");
     tokio::time::sleep_until(until).await;
     let mut gave_up = Box::pin(pool.checkout(far()));
     drop(

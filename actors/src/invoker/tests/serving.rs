@@ -20,6 +20,7 @@ pub(super) fn head(node: &TestNode, key: InstanceKey, may_start: bool) -> Invoke
         call: None,
         may_start,
         may_return: false,
+        waited_ms: None,
         may_decline: false,
         trace: TraceContext::default(),
         caller_remaining_ms: None,

@@ -39,7 +39,7 @@ async fn every_waiting_caller_learns_that_program_never_listened() {
 async fn callers_over_waiter_limit_get_start_failure() {
     let node = TestNode::start_with(|settings| {
         settings.node.start_timeout = START_TIMEOUT;
-        settings.executor.waiters_max = 1;
+        settings.executor.waiters_max = Some(1);
     })
     .await;
     node.register("silent", json!({})).await;

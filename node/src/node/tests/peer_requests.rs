@@ -74,6 +74,7 @@ macro_rules! examples {
 fn requests_and_responses_keep_their_bytes() {
     let results = examples! {
         StartJob: "start-job 9223372036854775809" => "true", "false";
+        WithdrawCall: r#"withdraw-call "call-1""# => "true", "false";
         Standby: r#"standby [{"change":1,"function":$FUNCTION,"secrets":[$SECRET],"replaces":["$KEY"],"share":1.0,"urgency":"StopFirst"}]"#
             => r#"[{"old":1,"ready":0,"has_route":false,"state":"Starting"}]"#;
         ReadDisks: "disks" => r#"{"node_id":"n1","node_name":"n1","labels":{},"available_bytes":{"Ok":1},"disks":[]}"#;

@@ -257,8 +257,7 @@ impl PoolEntry {
         let local = status.open.saturating_add(coming);
         let queue = Queue {
             waiters: status.waiters + status.isolated_waiters * pool.concurrency() as usize,
-            waited_for: (pool.waited_since())
-                .map_or(Duration::ZERO, |since| now.saturating_duration_since(since)),
+            waited_for: pool.arrival_time(now),
             call_time: pool.expected_call_time(now),
         };
         // A throttled instance is probably still starting.

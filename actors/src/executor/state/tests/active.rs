@@ -1,6 +1,7 @@
 //! Which pools a change or a sweep visits.
 
 use super::*;
+use crate::instances::wait_queue::Waiter;
 
 impl StateFixture {
     fn active(&self) -> Vec<InstanceKey> {
@@ -102,7 +103,8 @@ async fn each_run_of_an_idle_function_activates_its_pool() {
     };
     for _ in 0..2 {
         let until = fixture.now + Duration::from_mins(1);
-        let permit = runs.permit(until).await.unwrap();
+        let waiter = Waiter::local_call(Instant::now());
+        let permit = runs.permit(waiter, until).await.unwrap();
         let checks = fixture.state.dependencies.pool_checks.next();
         let keys = tokio::time::timeout_at(until, checks).await.unwrap();
         fixture.turn(&NOT_HOME, |state, turn| state.check_pools(keys, turn));

@@ -342,6 +342,7 @@ fn head() -> InvokeHead {
         call: None,
         may_start: true,
         may_return: false,
+        waited_ms: None,
         may_decline: false,
         trace: protocol::invocation::TraceContext::default(),
         caller_remaining_ms: None,

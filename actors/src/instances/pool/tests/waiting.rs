@@ -1,0 +1,1 @@
+//! How waiting invocations get slots, or move to other nodes.

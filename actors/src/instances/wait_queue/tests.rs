@@ -1,0 +1,1 @@
+//! The order and the bounds of the queue.

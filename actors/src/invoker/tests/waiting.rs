@@ -1,0 +1,1 @@
+//! Calls and jobs that wait for a slot.

@@ -14,8 +14,8 @@ pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 const PATIENT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// An overload is measured between these times. Before that, its queue still grows.
-const OVERLOAD_SETTLED: Duration = Duration::from_secs(6);
-const OVERLOAD_END: Duration = Duration::from_secs(24);
+const OVERLOAD_SETTLED: Duration = Duration::from_secs(10);
+const OVERLOAD_END: Duration = Duration::from_secs(28);
 
 /// A retry storm begins with one call of this length in every slot.
 const SLOW_CALL: Duration = Duration::from_secs(8);
@@ -252,7 +252,7 @@ mod tests {
             work: Duration::from_secs(2),
         };
         // Before the period, half within it twice, within it, and failed.
-        let ends = [Some(6), Some(7), Some(25), Some(10), None];
+        let ends = [Some(10), Some(11), Some(29), Some(14), None];
         let share = useful_share(profile, &ends.map(|end| outcome(0, 1, end)));
         assert!((share - 4.0 / 54.0).abs() < 1e-9, "{share}");
     }

@@ -8,6 +8,7 @@ use protocol::api::VolumeOperation;
 use protocol::stored::encode;
 use protocol::{Space, VolumeName};
 
+use crate::repository::Marker;
 use crate::requests::{
     FetchImage, FetchPassword, FindBackup, FindOperation, FindPassword, ImportDisk, ListBackups,
     NodeReport, Outcome, ReadChunk, ReconcileDisks, ReportVolumes, StartOperation, Task,
@@ -18,23 +19,42 @@ impl Volumes {
     pub(crate) fn add_handlers(self: &Arc<Self>) {
         let handlers = self.args.control.handlers.of(self);
         handlers
-            .on(|this, ReportVolumes| async move { Outcome(this.report().await) })
-            .on(|this, StartOperation { space, name, task }| async move { Outcome(this.start(&space, &name, task)) })
-            .on(|this, FindOperation { space, id }| async move { Outcome(Ok(this.operations.find(&space, &id))) })
+            .on(|this, ReportVolumes| async move {
+                Outcome(this.report().await)
+            })
+            .on(|this, StartOperation { space, name, task }| async move {
+                Outcome(this.start(&space, &name, task))
+            })
+            .on(|this, FindOperation { space, id }| async move {
+                Outcome(Ok(this.operations.find(&space, &id)))
+            })
             .on(|this, ListBackups { space, name, from }| async move {
                 let markers = this.markers(&space, &name, from.as_deref(), usize::MAX).await;
-                Outcome(markers.map(|all| all.into_iter().map(|(_, marker)| marker.backup).collect()))
+                let backup = |(_, marker): (_, Marker)| marker.backup;
+                Outcome(markers.map(|all| all.into_iter().map(backup).collect()))
             })
-            .on(|this, request: FindBackup| async move { Outcome(this.finds_backup(request).await) })
-            .on(|this, FetchPassword| async move { Outcome(this.password().await.map(drop)) })
-            .on(|this, FindPassword { fingerprint }| async move { Outcome(this.password_files.find(&fingerprint).await) })
-            .on(|this, FetchImage { volume, operation }| async move { Outcome(this.fetch_image(&volume, &operation).await) })
-            .on(|this, ImportDisk { label, operation }| async move { Outcome(this.import(&label, operation).await) })
+            .on(|this, request: FindBackup| async move {
+                Outcome(this.finds_backup(request).await)
+            })
+            .on(|this, FetchPassword| async move {
+                Outcome(this.password().await.map(drop))
+            })
+            .on(|this, FindPassword { fingerprint }| async move {
+                Outcome(this.password_files.find(&fingerprint).await)
+            })
+            .on(|this, FetchImage { volume, operation }| async move {
+                Outcome(this.fetch_image(&volume, &operation).await)
+            })
+            .on(|this, ImportDisk { label, operation }| async move {
+                Outcome(this.import(&label, operation).await)
+            })
             .on(|this, ReadChunk { disk, offset }| async move {
                 let chunk = this.transfers.read_chunk(&disk, offset).await;
                 Outcome(chunk.map(|chunk| Raw(chunk.into())))
             })
-            .on(|this, ReconcileDisks| async move { Outcome(this.reconcile().await) });
+            .on(|this, ReconcileDisks| async move {
+                Outcome(this.reconcile().await)
+            });
     }
 
     async fn finds_backup(&self, request: FindBackup) -> Result<bool, Error> {

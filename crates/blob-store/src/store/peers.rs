@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use peer_requests::{Handlers, PeerRequest, Problem, Raw};
 use protocol::image::{Blob, StoredImage};
-use protocol::package::{Archive, Digest};
+use protocol::package::Archive;
 use protocol::{NodeId, Space};
 
 use super::blobs::blob_name;
@@ -91,15 +91,9 @@ impl Packages {
                 let image = Self(shared).find_manifest(&space, sha256).await;
                 ImageRecord(image.ok_or_else(String::new))
             })
-            .on(
-                |shared,
-                 CanExportImage {
-                     sha256,
-                     architecture,
-                 }| async move {
-                    Self(shared).possible_export(sha256, &architecture).await
-                },
-            )
+            .on(|shared, request: CanExportImage| async move {
+                Self(shared).possible_export(request).await
+            })
             .on(|shared, ExportImage { sha256 }| async move {
                 let this = Self(Arc::clone(&shared));
                 let export = Box::pin(async move { this.adopt_image(sha256).await });
@@ -112,10 +106,10 @@ impl Packages {
             });
     }
 
-    async fn possible_export(&self, sha256: Digest, architecture: &str) -> Export {
-        if self.can_export(sha256).await {
+    async fn possible_export(&self, request: CanExportImage) -> Export {
+        if self.can_export(request.sha256).await {
             Export::Stored
-        } else if architecture == ARCH && self.is_cached(sha256) {
+        } else if request.architecture == ARCH && self.is_cached(request.sha256) {
             Export::Cached
         } else {
             Export::Impossible

@@ -1,5 +1,6 @@
 //! Tracks whether this node can accept more work: its CPU load, its failed starts and its drain state.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use cluster::membership::Processors;
 use parking_lot::Mutex;
 use protocol::api::DrainProgress;
-use protocol::{Function, FunctionId, Space};
+use protocol::{Function, FunctionId, InstanceKey, Space};
 use providers::Error;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -46,6 +47,7 @@ struct State {
     processors: Processors,
     fault: Option<StartFailures>,
     drain: Option<DrainProgress>,
+    handoff_targets: HashMap<InstanceKey, u32>,
 }
 
 /// The starts that failed because of the node since the last successful one.
@@ -111,6 +113,20 @@ impl Condition {
 
     pub(crate) fn is_leaving(&self) -> bool {
         self.0.is_leaving.load(Ordering::Relaxed) || self.0.is_marked.load(Ordering::Relaxed)
+    }
+
+    /// Sets how many instances of each pool the peers should have before this node stops its own.
+    pub(crate) fn set_handoff_targets(&self, targets: HashMap<InstanceKey, u32>) {
+        self.0.state.lock().handoff_targets = targets;
+    }
+
+    /// The target of a pool; 0 unless the node is leaving.
+    pub(crate) fn handoff_target(&self, key: InstanceKey) -> u32 {
+        if !self.is_leaving() {
+            return 0;
+        }
+        let state = self.0.state.lock();
+        state.handoff_targets.get(&key).copied().unwrap_or(0)
     }
 
     /// Like [`Self::begin_leaving`], until [`Self::set_drain`] undoes it.

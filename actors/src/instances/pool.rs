@@ -87,6 +87,8 @@ struct Slots {
     busy: u32,
     /// The peak number of running and waiting invocations since [`Pool::take_need`].
     needed: u32,
+    /// The most instances that calls have needed in the last ten minutes, as of the last sweep.
+    recent_peak: u32,
     /// The executor's latest forecast.
     forecast: Option<ScalingForecast>,
 }

@@ -126,6 +126,7 @@ impl Announcer {
                 failing: status.failing,
                 unproven: status.unproven,
                 starting: status.starting,
+                handoff_target: self.condition.handoff_target(key),
                 busy: if tells_calls { status.calls() } else { 0 },
             })
         });

@@ -21,6 +21,8 @@ pub struct Plan {
     pub is_saturated: bool,
     /// Instances that stay for `scaling.min`.
     pub kept: u32,
+    /// Instances that stay because a leaving peer counts them as its replacements.
+    pub kept_for_peer: u32,
     /// Instances to start for `scaling.min`.
     pub for_min: u32,
     /// How far the cluster is below `scaling.min`, and how many nodes should try to fill the gap before this one.
@@ -60,6 +62,11 @@ pub fn plan(sites: &[Site], needs: &Needs) -> Plan {
         quota: cluster.quotas[0],
         is_saturated: here.is_saturated,
         kept: (cluster.min_shares[0]).max(needs.min.saturating_sub(ready_on_peers)),
+        kept_for_peer: if peers.iter().any(is_handing_over) && !here.is_leaving {
+            needed(sites, needs).saturating_sub(ready_on_peers)
+        } else {
+            0
+        },
         for_min: cluster.for_min(),
         below_min: cluster.below_min(),
         is_in_way_of_min: cluster.is_in_way_of_min(),
@@ -72,7 +79,7 @@ pub fn plan(sites: &[Site], needs: &Needs) -> Plan {
 /// How far the peers have taken over a function from a leaving node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Takeover {
-    /// The peers have enough instances for all calls.
+    /// The peers have all the instances that the function needs.
     Complete,
     /// A peer is starting an instance.
     Starting,
@@ -85,7 +92,7 @@ pub enum Takeover {
 /// Determines how far the peers have taken over from this node, the first of the sites.
 pub fn takeover(sites: &[Site], needs: &Needs) -> Takeover {
     let peers = || sites.iter().skip(1).filter(|site| !site.is_leaving);
-    if sum(peers().map(|site| site.instances)) >= needed_for_calls(sites, needs) {
+    if missing_on_peers(sites, needs) == 0 {
         Takeover::Complete
     } else if peers().any(|site| site.starting > 0) {
         // The start may have taken the last of the peer's memory.
@@ -97,10 +104,37 @@ pub fn takeover(sites: &[Site], needs: &Needs) -> Takeover {
     }
 }
 
-/// The instances needed for the current calls on all nodes, and at least one.
-fn needed_for_calls(sites: &[Site], needs: &Needs) -> u32 {
+/// How many more instances must be ready on the peers before this node, the first of the sites, may stop its own.
+pub(crate) fn missing_on_peers(sites: &[Site], needs: &Needs) -> u32 {
+    let peers = sites.iter().skip(1).filter(|site| !site.is_leaving);
+    needed(sites, needs).saturating_sub(sum(peers.map(|site| site.instances)))
+}
+
+/// How many instances the peers should have once they have replaced the `in_use` ones of this node, the first of the sites.
+///
+/// A node computes this once, before it announces that it is leaving. Later it could not tell the replacements from the
+/// instances that the peers need for their own calls.
+pub(crate) fn handoff_target(sites: &[Site], in_use: u32) -> u32 {
+    // The peers are already starting replacements for a node that has a target.
+    let peers = sites.iter().skip(1).filter(|site| site.handoff_target == 0);
+    match in_use {
+        0 => 0,
+        _ => in_use.saturating_add(sum(peers.map(|site| site.instances))),
+    }
+}
+
+/// The instances that the staying nodes need: for the current calls, for `scaling.min`, for the recent calls of leaving
+/// nodes, and at least one.
+fn needed(sites: &[Site], needs: &Needs) -> u32 {
     let calls = sum(sites.iter().map(|site| site.busy));
-    needs.instances_for(calls).max(1).min(needs.max)
+    let for_now = needs.instances_for(calls).max(needs.min).max(1);
+    let leaving = sites.iter().filter(|site| is_handing_over(site));
+    let targets = leaving.map(|site| site.handoff_target);
+    targets.fold(for_now, u32::max).min(needs.max)
+}
+
+fn is_handing_over(site: &Site) -> bool {
+    site.is_leaving && site.instances > 0
 }
 
 /// Spreads `scaling.min` evenly: by rank, and through all zones before a zone gets a second node.
@@ -203,15 +237,35 @@ impl Cluster<'_> {
         (wanted.map(|(count, reason)| (count.min(self.room), reason))).find(|(count, _)| *count > 0)
     }
 
-    /// This node's share of the instances that must replace those on leaving nodes.
+    /// This node's share of the instances that must replace those on leaving nodes. It includes what the node starts for
+    /// `scaling.min`, and the shares of all nodes add up to exactly what is missing.
     fn replacements(&self) -> u32 {
-        if !(self.sites.iter()).any(|site| site.is_leaving && site.instances > 0) {
+        if !self.sites.iter().any(is_handing_over) {
             return 0;
         }
-        let needed = needed_for_calls(self.sites, self.needs);
-        let missing = needed.saturating_sub(self.total());
-        let share = shares(needed, self.sites, self.needs)[0];
-        share.saturating_sub(self.sites[0].present()).min(missing)
+        let needed = needed(self.sites, self.needs);
+        let shares = shares(needed, self.sites, self.needs);
+        let mut takers = preferred(self.sites, self.needs);
+        takers.retain(|at| self.sites[*at].is_eligible() && self.sites[*at].has_room);
+        let mut missing = needed.saturating_sub(self.total());
+        let mut starts = vec![0; self.sites.len()];
+        for &at in &takers {
+            starts[at] = self.lacks(at).min(missing);
+            missing -= starts[at];
+        }
+        for &at in &takers {
+            let planned = self.sites[at].present().saturating_add(starts[at]);
+            let more = shares[at].saturating_sub(planned).min(missing);
+            starts[at] += more;
+            missing -= more;
+        }
+        // The rest is the share of nodes that are full.
+        starts[0]
+            + if takers.first() == Some(&0) {
+                missing
+            } else {
+                0
+            }
     }
 
     /// The instances to start to offload a CPU-saturated peer. The headroom below `scaling.max` goes to `scaling.min`

@@ -30,6 +30,8 @@ pub struct Site {
     pub has_problem: bool,
     /// Whether the node is about to drain.
     pub is_leaving: bool,
+    /// How many instances a leaving node waits for on the other nodes together.
+    pub handoff_target: u32,
     /// The reserved fraction of the node's memory, from 0 to 1.
     pub memory_load: f64,
     /// The cores available to the node. Always positive.

@@ -44,7 +44,10 @@ impl SiteReader {
         pool: &PoolKind,
         routes: &RouteTable,
     ) -> Vec<Site> {
-        let here = self.complete_here(self.slots_here(pool), registered);
+        let here = Site {
+            handoff_target: self.condition.handoff_target(registered.key),
+            ..self.complete_here(self.slots_here(pool), registered)
+        };
         let needs = self.needs(&registered.function);
         let peers = routes.peers.values().filter(|route| route.is_usable());
         let peers = peers.map(|route| {
@@ -121,6 +124,7 @@ pub(crate) fn slots_of(
         starting: slots.starting(counts.instances),
         is_start_slow: is_slow(slots.starting_since()),
         busy: counts.busy.max(occupied).max(unanswered),
+        handoff_target: slots.handoff_target(),
         is_frozen: slots.is_frozen(),
         is_outlier: site.is_outlier || slots.stats().symptom().is_some(),
         ..site

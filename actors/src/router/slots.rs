@@ -28,6 +28,7 @@ pub struct Counts {
 pub struct Slots {
     gossiped: Counts,
     starting: u32,
+    handoff_target: u32,
     is_frozen: bool,
     has_working_instance: bool,
     /// Since when gossip has reported starting instances without a break.
@@ -83,6 +84,7 @@ impl Slots {
                 busy: hint.busy,
             }),
             starting,
+            handoff_target: hint.map_or(0, |hint| hint.handoff_target),
             starting_since: (starting > 0).then(|| known_since.unwrap_or_else(Instant::now)),
             is_frozen: hint.is_some_and(|hint| hint.instances > 0 && hint.frozen >= hint.instances),
             has_working_instance: hint.is_some_and(|hint| hint.instances > hint.unproven),
@@ -111,6 +113,10 @@ impl Slots {
     pub(super) fn starting(&self, instances: u32) -> u32 {
         let started = instances.saturating_sub(self.gossiped.instances);
         self.starting.saturating_sub(started)
+    }
+
+    pub(super) fn handoff_target(&self) -> u32 {
+        self.handoff_target
     }
 
     pub(super) fn starting_since(&self) -> Option<Instant> {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::instances::stop_reason::StopReason;
 use crate::instances::{Pool, Pools};
 use crate::router::RouteTable;
-use crate::router::plan::{Takeover, takeover};
+use crate::router::plan::{Takeover, handoff_target, missing_on_peers, takeover};
 use crate::router::site_reader::SiteReader;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -35,17 +35,21 @@ struct OpenPool {
     pool: Arc<Pool>,
     registered: Arc<RegisteredFunction>,
     takeover: Takeover,
+    /// The replacements that are not ready yet.
+    missing: u32,
 }
 
 impl Handoff {
     /// Asks the peers for replacements, and waits until they are ready, they stop making progress, or the deadline passes.
     pub async fn run(&self, until: Instant) {
+        self.set_targets();
         self.site_reader.condition.begin_leaving();
         self.wait_for_replacements(until).await;
     }
 
     /// Like [`Handoff::run`], for a node that keeps running. [`Handoff::set_drain`] must follow.
     pub async fn run_reversibly(&self, until: Instant) {
+        self.set_targets();
         self.site_reader.condition.mark_for_drain();
         self.wait_for_replacements(until).await;
     }
@@ -75,8 +79,26 @@ impl Handoff {
         self.site_reader.condition.set_serves_peers(serves_peers);
     }
 
+    /// Decides how many instances of each function to wait for. The router announces the numbers to the peers.
+    fn set_targets(&self) {
+        let condition = &self.site_reader.condition;
+        if condition.is_leaving() {
+            // The peers may have started replacements already, which must not count twice.
+            return;
+        }
+        let pools = self.pools.load();
+        let routes = self.routes.load();
+        let targets = pools.active().filter_map(|(key, kind, registered)| {
+            let is_resident = Workload::of(&registered.function).is_resident();
+            let in_use = kind.pool().filter(|_| !is_resident)?.recently_needed();
+            let sites = self.site_reader.sites(registered, kind, &routes);
+            Some((key, handoff_target(&sites, in_use)))
+        });
+        condition.set_handoff_targets(targets.collect());
+    }
+
     async fn wait_for_replacements(&self, until: Instant) {
-        let mut fewest = usize::MAX;
+        let mut fewest = u64::MAX;
         let mut progress_at = Instant::now();
         let mut starting_at = progress_at;
         loop {
@@ -88,9 +110,10 @@ impl Handoff {
                 return;
             };
             let now = Instant::now();
-            // Peers run only a few starts at once, so each function that they take over restarts the timeout.
-            if awaited.len() < fewest {
-                fewest = awaited.len();
+            // Peers run only a few starts at once, so each replacement that becomes ready restarts the timeout.
+            let missing: u64 = awaited.iter().map(|open| u64::from(open.missing)).sum();
+            if missing < fewest {
+                fewest = missing;
                 progress_at = now;
             }
             if awaited
@@ -103,7 +126,8 @@ impl Handoff {
             if now >= until.min(gives_up_at + REACTION_TIMEOUT) {
                 tracing::warn!(
                     functions = awaited.len(),
-                    "some functions have no instance on another node yet, draining all the same"
+                    instances = missing,
+                    "some replacements are not ready on another node yet, draining all the same"
                 );
                 return;
             }
@@ -132,16 +156,18 @@ impl Handoff {
         let routes = self.routes.load();
         let open = pools.active().filter_map(|(_, kind, registered)| {
             let pool = kind.pool().filter(|pool| pool.status().open > 0)?;
+            let sites = self.site_reader.sites(registered, kind, &routes);
+            let needs = self.site_reader.needs(&registered.function);
             let takeover = if Workload::of(&registered.function).is_pinned() {
                 Takeover::Impossible
             } else {
-                let sites = self.site_reader.sites(registered, kind, &routes);
-                takeover(&sites, &self.site_reader.needs(&registered.function))
+                takeover(&sites, &needs)
             };
             Some(OpenPool {
                 pool: Arc::clone(pool),
                 registered: Arc::clone(registered),
                 takeover,
+                missing: missing_on_peers(&sites, &needs),
             })
         });
         open.collect()

@@ -22,6 +22,8 @@ pub struct CapacityHint {
     /// Running and waiting calls. To limit gossip traffic, this is 0 unless calls are waiting or the node is saturated
     /// or leaving.
     pub busy: u32,
+    /// How many instances the other nodes should have together before this leaving node stops its own; otherwise 0.
+    pub handoff_target: u32,
 }
 
 impl CapacityHint {
@@ -36,6 +38,7 @@ impl CapacityHint {
             unproven: 0,
             starting: 0,
             busy: 0,
+            handoff_target: 0,
         }
     }
 

@@ -179,6 +179,7 @@ impl PoolDemand {
         }
         self.need = need;
         self.recent_peak = self.demand.recent_peak(now);
+        pool.set_recent_peak(self.recent_peak);
         if function.scaling().idle.is_some() {
             // The demand only decides whose instance stops when memory is short.
             self.ahead = 0;

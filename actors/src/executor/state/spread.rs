@@ -38,6 +38,8 @@ pub(super) struct Spread {
     substituted_at: Option<Instant>,
     /// Instances to start for the calls of a peer, and why.
     for_peer: Option<(u32, &'static str)>,
+    /// Instances that stay, however idle, until a leaving peer sends its calls here.
+    kept_for_peer: u32,
 }
 
 impl Spread {
@@ -51,6 +53,7 @@ impl Spread {
     ) {
         let Turn { now, placement, .. } = *turn;
         let status = kind.status();
+        self.kept_for_peer = 0;
         let pool = match kind {
             PoolKind::Pool(pool) if status.open > 0 => pool,
             // Runs finish before gossip reports them, so each node keeps to its share until calls wait.
@@ -80,6 +83,9 @@ impl Spread {
             plan.surplus
         };
         self.for_peer = plan.for_peer;
+        self.kept_for_peer = plan.kept_for_peer.min(status.open);
+        // The forecast knows nothing of the peer's calls, and would stop these instances right after the handoff.
+        pool.note_need(self.kept_for_peer);
         let was_found = std::mem::replace(&mut self.had_surplus, surplus.is_some());
         let Some((count, reason)) = surplus.filter(|_| was_found) else {
             return;
@@ -92,6 +98,10 @@ impl Spread {
         for instance in instances.iter().take(count as usize) {
             pool.drain(&instance.id, reason);
         }
+    }
+
+    pub(super) fn kept_for_peer(&self) -> u32 {
+        self.kept_for_peer
     }
 
     pub(super) fn request_for_peer(&mut self, starts: (u32, &'static str)) {

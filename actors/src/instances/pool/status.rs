@@ -178,6 +178,18 @@ impl Pool {
         &self.history
     }
 
+    /// Counts the open instances that calls have needed at the same time in the last ten minutes.
+    pub(crate) fn recently_needed(&self) -> u32 {
+        let open = self.status().open;
+        let slots = self.slots.lock();
+        let since_sweep = slots.needed.div_ceil(self.concurrency);
+        slots.recent_peak.max(since_sweep).min(open)
+    }
+
+    pub(crate) fn set_recent_peak(&self, instances: u32) {
+        self.slots.lock().recent_peak = instances;
+    }
+
     /// The executor's latest forecast.
     pub(crate) fn forecast(&self) -> Option<ScalingForecast> {
         self.slots.lock().forecast.clone()

@@ -80,6 +80,42 @@ async fn leaving_node_waits_until_a_peer_has_an_instance() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leaving_node_keeps_its_instances_until_peers_have_as_many_as_recent_calls_needed() {
+    let node = TestNode::start().await;
+    let scaling = json!({"scaling": {"idleSeconds": 600}});
+    let key = node.register("echo", scaling).await;
+    node.provider.delay_runs(Duration::from_secs(3));
+    let (first, second) = tokio::join!(call(&node), call(&node));
+    assert!(first.is_ok() && second.is_ok());
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(instances(&node, key), 2);
+
+    // The peer needs its first instance for its own calls.
+    node.peers.script(&node_id("n2"), []);
+    for (on_peer, here) in [(1, 2), (2, 2), (3, 0)] {
+        node.set_members([member("n2", &[(key, 1, on_peer)])]).await;
+        let until = Instant::now() + Duration::from_secs(1);
+        node.running.handoff.run(until).await;
+        assert_eq!(instances(&node, key), here, "{on_peer} on the peer");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_starts_and_keeps_the_instances_that_a_leaving_peer_waits_for() {
+    let node = TestNode::start().await;
+    let scaling = json!({"scaling": {"idleSeconds": 1}});
+    let key = node.register("echo", scaling).await;
+    let mut peer = member("n2", &[(key, 2, 3)]);
+    peer.state.is_leaving = true;
+    peer.state.hints[0].handoff_target = 3;
+    node.peers.script(&peer.id, []);
+    node.set_members([peer]).await;
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert_eq!(instances(&node, key), 3);
+    assert_eq!(node.provider.counts().starts, 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn call_stops_waiting_for_a_slow_start_when_a_peer_has_a_free_slot() {
     let node = TestNode::start().await;
     node.provider.delay_starts(Duration::from_secs(8));

@@ -156,6 +156,65 @@ fn leaving_node_is_replaced_for_its_calls() {
     );
 }
 
+/// Lets the first node leave, at a moment without calls, after its recent calls have needed `in_use` instances.
+fn leaving(instances: &[u32], in_use: u32) -> Vec<Site> {
+    let mut sites = with_instances(2.0, instances);
+    sites[0].handoff_target = handoff_target(&sites, in_use);
+    sites[0].is_leaving = true;
+    sites
+}
+
+/// What the peers of the first node start at the same moment.
+fn started_on_peers(sites: &[Site], needs: &Needs) -> Vec<u32> {
+    let plans = (1..sites.len()).map(|at| plan_of(at, sites, needs));
+    plans
+        .map(|plan| plan.for_min.max(plan.for_peer.unwrap_or_default().0))
+        .collect()
+}
+
+#[test]
+fn leaving_node_is_replaced_for_recent_calls_and_min_within_max() {
+    for case @ (instances, in_use, min, max, expected) in [
+        ([2, 2, 2], 0, 6, 10, 2),
+        ([2, 2, 2], 2, 6, 6, 2),
+        ([2, 2, 2], 2, 0, 10, 2),
+        ([4, 1, 0], 3, 2, 10, 3),
+        ([4, 3, 3], 4, 0, 8, 2),
+        // Instances that no call has needed lately are not replaced, except for the last one.
+        ([2, 1, 0], 0, 0, 10, 0),
+        ([2, 0, 0], 0, 0, 10, 1),
+    ] {
+        let needs = Needs { min, max, ..NEEDS };
+        let mut sites = leaving(&instances, in_use);
+        assert_eq!(missing_on_peers(&sites, &needs), expected, "{case:?}");
+        let started = started_on_peers(&sites, &needs);
+        assert_eq!(started.iter().sum::<u32>(), expected, "{case:?}");
+        for (site, count) in sites[1..].iter_mut().zip(started) {
+            site.instances += count;
+        }
+        assert_eq!(takeover(&sites, &needs), Takeover::Complete, "{case:?}");
+        assert_eq!(started_on_peers(&sites, &needs), [0, 0], "{case:?}");
+    }
+}
+
+#[test]
+fn full_peer_leaves_its_share_to_another_and_the_handoff_ends_when_all_are_full() {
+    let mut sites = leaving(&[4, 1, 0], 4);
+    sites[1].has_room = false;
+    assert_eq!(started_on_peers(&sites, &NEEDS), [0, 4]);
+    sites[2].has_room = false;
+    assert_eq!(takeover(&sites, &NEEDS), Takeover::Impossible);
+}
+
+#[test]
+fn first_replacement_stays_while_the_leaving_node_waits_for_the_others() {
+    let mut sites = leaving(&[3, 0], 3);
+    sites[1].instances = 1;
+    assert_eq!(plan_of(1, &sites, &NEEDS).kept_for_peer, 3);
+    sites[0].instances = 0;
+    assert_eq!(plan_of(1, &sites, &NEEDS).kept_for_peer, 0);
+}
+
 #[test]
 fn instances_beyond_max_stop_except_the_last_of_a_node() {
     let needs = Needs { max: 4, ..NEEDS };

@@ -10,6 +10,7 @@
 //! | `frozen:<instance key>` | frozen instances, if any |
 //! | `failing:<instance key>` | instances that fail their health check, if any |
 //! | `unproven:<instance key>` | instances that have only responded with 5xx, if any |
+//! | `handoff:<instance key>` | instances that a leaving node waits for on its peers, if any |
 //! | `work:<instance key>` | `<calls>/<starting instances>`, unless both are 0 |
 //! | `img:<digest>` | empty |
 //!
@@ -39,6 +40,7 @@ const HINT: &str = "hint:";
 const FAILING: &str = "failing:";
 const FROZEN: &str = "frozen:";
 const UNPROVEN: &str = "unproven:";
+const HANDOFF: &str = "handoff:";
 const WORK: &str = "work:";
 const IMAGE: &str = "img:";
 
@@ -186,6 +188,13 @@ pub(super) fn write(
     entries.extend(
         unproven.map(|hint| (format!("{UNPROVEN}{}", hint.key), hint.unproven.to_string())),
     );
+    let handed_over = hints.clone().filter(|hint| hint.handoff_target > 0);
+    entries.extend(handed_over.map(|hint| {
+        (
+            format!("{HANDOFF}{}", hint.key),
+            hint.handoff_target.to_string(),
+        )
+    }));
     let working = hints
         .clone()
         .filter(|hint| hint.busy > 0 || hint.starting > 0);
@@ -216,6 +225,7 @@ pub(super) fn read<'a>(
     let mut frozen = BTreeMap::new();
     let mut failing = BTreeMap::new();
     let mut unproven = BTreeMap::new();
+    let mut handoff = BTreeMap::new();
     let mut work = BTreeMap::new();
     for (key, value) in pairs {
         if let Some(instance_key) = key.strip_prefix(HINT) {
@@ -233,6 +243,10 @@ pub(super) fn read<'a>(
         } else if let Some(instance_key) = key.strip_prefix(UNPROVEN) {
             if unproven.len() < READ_MAX {
                 unproven.extend(count_malformed("hint", read_count(instance_key, value)));
+            }
+        } else if let Some(instance_key) = key.strip_prefix(HANDOFF) {
+            if handoff.len() < READ_MAX {
+                handoff.extend(count_malformed("hint", read_count(instance_key, value)));
             }
         } else if let Some(instance_key) = key.strip_prefix(WORK) {
             if work.len() < READ_MAX {
@@ -259,6 +273,7 @@ pub(super) fn read<'a>(
         hint.frozen = frozen.remove(&hint.key).unwrap_or(0).min(hint.instances);
         hint.failing = failing.remove(&hint.key).unwrap_or(0).min(hint.instances);
         hint.unproven = unproven.remove(&hint.key).unwrap_or(0).min(hint.instances);
+        hint.handoff_target = handoff.remove(&hint.key).unwrap_or(0);
         (hint.busy, hint.starting) = work.remove(&hint.key).unwrap_or_default();
     }
     let (about, fingerprint) = about?;

@@ -60,6 +60,7 @@ pub fn member(name: &str, hints: &[(InstanceKey, u32, u32)]) -> Member {
         unproven: 0,
         starting: 0,
         busy: 0,
+        handoff_target: 0,
     };
     let peer = Peer {
         id: name.parse().expect("the name is a valid id"),

@@ -439,7 +439,9 @@ impl PoolEntry {
             u32::from(is_awaited)
         };
         let policy = IdlePolicy {
-            kept: kept.max(self.standby_count()),
+            kept: kept
+                .max(self.standby_count())
+                .max(self.spread.kept_for_peer()),
             max: scaling.max,
             timeout: scaling.idle,
             forecast: self.demand.instances().unwrap_or(0),

@@ -121,6 +121,16 @@ fn delivery_problem_is_read_as_one_short_line() {
 }
 
 #[test]
+fn handoff_target_adds_a_key_and_changes_no_other() {
+    let mut leaving = state();
+    leaving.hints[0].handoff_target = 40;
+    let mut entries = write(&leaving, Fingerprint([7; 32]), ALL);
+    assert_eq!(reread(&entries).unwrap().0, leaving);
+    entries.remove(&format!("handoff:{}", key(1))).unwrap();
+    assert_eq!(entries, write(&state(), Fingerprint([7; 32]), ALL));
+}
+
+#[test]
 fn frozen_instances_add_a_key_and_change_no_other() {
     let mut frozen = state();
     frozen.hints[0].frozen = 1;

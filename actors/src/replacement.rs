@@ -51,7 +51,11 @@ pub struct Replacements {
 impl Replacements {
     /// Whether some node has an instance of a record, as far as gossip says.
     pub fn is_running(&self, key: InstanceKey) -> bool {
-        self.has_instance(None, key) || self.routes.load().instances(key) > 0
+        let routes = self.routes.load();
+        let mut paused = routes.possibly_paused(Instant::now());
+        self.has_instance(None, key)
+            || routes.instances(key) > 0
+            || paused.any(|route| self.has_instance(Some(route), key))
     }
 
     /// Starts the replacements that are needed, and waits until they are ready.
@@ -121,9 +125,12 @@ impl Replacements {
 
     async fn ask_for_batch(&self, batch: &mut [Progress]) {
         let routes = self.routes.get();
-        let mut calls = vec![self.ask(&self.node_id, None, batch)];
-        for (node, route) in &routes.peers {
-            calls.push(self.ask(node, Some(route), batch));
+        let mut calls = vec![self.ask(None, true, batch)];
+        for route in routes.peers.values() {
+            calls.push(self.ask(Some(route), route.is_usable(), batch));
+        }
+        for route in routes.possibly_paused(Instant::now()) {
+            calls.push(self.ask(Some(route), false, batch));
         }
         let mut by_node = join_all(calls).await;
         let now = Instant::now();
@@ -136,15 +143,16 @@ impl Replacements {
     /// Asks a peer, or this node if there is no route. Returns a response for each replacement.
     async fn ask(
         &self,
-        node: &NodeId,
         route: Option<&PeerRoute>,
+        is_reachable: bool,
         batch: &[Progress],
     ) -> std::vec::IntoIter<(NodeId, Response)> {
+        let node = route.map_or(&self.node_id, |route| &route.peer.id);
         let requests = batch.iter().map(|progress| progress.request(node));
         let request = Standby(requests.collect());
         let (reports, may_respond) = match route {
             None => (self.answer(request).await.ok(), true),
-            Some(route) if !route.is_usable() => (None, !route.state.is_draining),
+            Some(route) if !is_reachable => (None, !route.state.is_draining),
             Some(_) => match self.peers.ask(node, &request).await {
                 Ok(reports) => (Some(reports), true),
                 Err(PeerError::Rejected {

@@ -115,6 +115,25 @@ async fn change_starts_here_if_the_peer_with_the_old_instance_stays_unheard() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn instance_of_a_dead_peer_counts_only_while_the_peer_may_be_paused() {
+    for (dead_for, expected_starts) in [(1, 1), (10, 0)] {
+        let node = TestNode::start().await;
+        let old = node.register("echo", json!({})).await;
+        let mut peer = member("n2", &[(old, 1, 1)]);
+        node.peers.script(&peer.id, []);
+        node.set_members([peer.clone()]).await;
+        peer.is_alive = false;
+        node.set_members([peer]).await;
+        sleep(seconds(dead_for)).await;
+
+        let all = vec![replacement("echo", old, json!({}))];
+        start(&node, all).await.unwrap();
+
+        assert_eq!(node.provider.up().len(), expected_starts, "{dead_for} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn change_proceeds_if_a_peer_does_not_learn_of_the_new_instance() {
     let node = TestNode::start().await;
     let old = warm(&node, "echo", json!({})).await;

@@ -30,6 +30,9 @@ const DRAINING_PAUSE: Duration = Duration::from_secs(2);
 /// hold, since this node may itself have been paused.
 const UNREACHABLE_AFTER: (u32, Duration) = (8, Duration::from_secs(5));
 
+/// How long a dead peer may only be paused. Gossip declares it dead well within the 4 s that a cluster must tolerate.
+const MAY_BE_PAUSED_FOR: Duration = Duration::from_secs(10);
+
 /// The peers that gossip reports as alive, by node id.
 #[derive(Debug, Default)]
 pub struct RouteTable {
@@ -40,6 +43,8 @@ pub struct RouteTable {
     dead: Vec<Arc<Member>>,
     /// The last routes of dead peers that missed probes. A late heartbeat can revive a lost peer, so calls avoid it until it answers.
     silent: BTreeMap<NodeId, Arc<PeerRoute>>,
+    /// The last routes of peers that have just died, with the time of their death.
+    just_died: Vec<(Arc<PeerRoute>, Instant)>,
 }
 
 /// What happened to a peer.
@@ -119,12 +124,27 @@ impl RouteTable {
             let route = known(member).filter(|route| route.health.is_silent())?;
             Some((member.id.clone(), Arc::clone(route)))
         });
+        let were_alive = self.peers.values().map(|route| (Arc::clone(route), now));
+        let mut just_died: Vec<_> = were_alive.chain(self.just_died.iter().cloned()).collect();
+        just_died.retain(|(route, died_at)| {
+            let member = members.get(&route.peer.id);
+            member.is_some_and(|member| !member.is_alive) && now < *died_at + MAY_BE_PAUSED_FOR
+        });
         Self {
             version: self.version + 1,
+            just_died,
             peers: peers.collect(),
             silent: silent.collect(),
             dead: dead.cloned().collect(),
         }
+    }
+
+    /// The last routes of the peers that died so recently that their instances may still run.
+    pub(crate) fn possibly_paused(&self, now: Instant) -> impl Iterator<Item = &PeerRoute> {
+        let recent = self.just_died.iter().filter(move |(route, died_at)| {
+            !route.state.is_draining && now < *died_at + MAY_BE_PAUSED_FOR
+        });
+        recent.map(|(route, _)| &**route)
     }
 
     /// The names of the nodes that are down and not yet forgotten, unless a peer has the name now.

@@ -13,6 +13,7 @@ mod commands;
 mod link;
 mod load;
 mod migrations;
+mod overload;
 mod peer_requests;
 mod program;
 mod runtime;

@@ -182,6 +182,10 @@ impl Cluster {
         }
     }
 
+    pub(super) fn invoker(&self, node: usize) -> actors::Invoker {
+        self.machines[node].runtime.invoker()
+    }
+
     pub(super) async fn restart(&mut self, node: usize) -> Result<()> {
         let machine = &mut self.machines[node];
         machine.node().keep_volumes_running();

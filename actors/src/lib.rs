@@ -9,6 +9,8 @@
 //! - Warm call: `invoker.rs` finds the function's pool, takes a slot and calls the instance.
 //! - Cold start: `router/pick.rs` chooses a node, the call waits in that node's pool, and `executor/state.rs` starts
 //!   instances.
+//! - Overload: `instances/wait_queue.rs` orders and bounds the waiting calls and jobs. `router/waiting_calls.rs` moves them to
+//!   other nodes, and `invoker/departures.rs` handles their callers' disconnects.
 //! - Rebalancing: `router/plan.rs` decides what this node should start or drain, and `executor/state/spread.rs` applies
 //!   it.
 //! - Deploys: `replacement.rs` starts new instances before a change is stored, `executor/state/standby.rs` keeps

@@ -80,7 +80,7 @@ pub const METERS: &[Meter] = &[
     counter(
         "hearth_function_errors_total",
         OF_FUNCTION,
-        "calls that failed, were rejected, or returned a status of 500 or above",
+        "calls that failed, were rejected, or returned a status of 500 or above, and calls whose client gave up waiting for a slot on this node",
     ),
     counter(
         "hearth_version_calls_total",

@@ -3,7 +3,7 @@ import { formatCount } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { DialogButton } from './DialogButton.js';
 
-const WAITING = 'Waiting for the new instances to start. Closing this dialog does not undo the restart.';
+const WAITING = 'Waiting for the new instances to start. Closing this dialog stops the restart.';
 
 /**
  * Replaces the running instances of a function or an application.

@@ -92,7 +92,11 @@ async fn restart_by_name(
         return Ok(response);
     }
     let mut failure = response.failure();
-    if failure.has_reason(Reason::ApplicationNotFound) {
+    // A node that lacks the route sends no reason.
+    if matches!(
+        failure.reason,
+        Some(Reason::ApplicationNotFound | Reason::RecordNotFound)
+    ) {
         failure.message = format!("space {space} has no function or application {name}");
     }
     Err(failure)
@@ -104,7 +108,7 @@ async fn restart(
     name: &str,
     console: &mut Console<'_>,
 ) -> Result<ApiResponse, Failure> {
-    let notice = format!("waiting for the new instances of {name}");
+    let notice = format!("waiting for the new instances of {name}; Ctrl-C stops the restart");
     change::wait(options, path.post(), &notice, console).await
 }
 

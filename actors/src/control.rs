@@ -12,6 +12,7 @@ use crate::output::ClusterOutput;
 use crate::private_names::Tunnels;
 use crate::replacement::Replacements;
 use crate::requests::ExposesSignUp;
+use crate::restart::Restarts;
 use crate::scaling_report::ScalingReports;
 use crate::view::NodeView;
 use crate::volumes::LocalVolumes;
@@ -34,6 +35,8 @@ pub struct Control {
     pub scaling: ScalingReports,
     /// Starts the instances of planned changes.
     pub replacements: Replacements,
+    /// Replaces the instances of a function on every node.
+    pub restarts: Restarts,
     /// Reports the functions that lack instances or keep crashing.
     pub availability: Availability,
     /// Rate and concurrency limits; `None` for no limits.

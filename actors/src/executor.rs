@@ -39,6 +39,7 @@ pub use crate::instances::{
 };
 
 use crate::instances::THAW_TIMEOUT;
+use crate::instances::restart::{RestartReport, RestartRequest};
 use crate::instances::standby::{StandbyReport, StandbyRequest};
 use crate::log_sweep::LogSweep;
 use crate::remotes::RemoteProviders;
@@ -114,6 +115,8 @@ pub(crate) enum Message {
     InstanceAdopted(Kind, Box<FoundInstance>, Result<Arc<dyn Invoke>, Failure>),
     /// Asks for the instances of a planned change. The reply has a report for each request.
     Standby(Vec<StandbyRequest>, RpcReplyPort<Vec<StandbyReport>>),
+    /// Begins or continues to replace the instances of a function.
+    Restart(RestartRequest, RpcReplyPort<RestartReport>),
     /// Begins or continues a step of the shutdown.
     Drain(DrainStep, RpcReplyPort<DrainProgress>),
 }
@@ -368,6 +371,10 @@ impl Incarnation {
                 });
                 // When the port is closed, the caller no longer waits.
                 let _ = reply.send(reports.collect());
+            }
+            Message::Restart(request, reply) => {
+                // When the port is closed, the caller no longer waits.
+                let _ = reply.send(state.on_restart_request(&request, turn));
             }
             Message::Drain(step, reply) => {
                 let shutdown = if self.args.volumes.is_kept_running() {

@@ -47,7 +47,7 @@ pub(crate) fn add_timeout(
     let consequence = match instance.filter(|_| !is_kept) {
         None => "",
         Some(_) if function.limits().concurrency == 1 => "; its instance is stopped",
-        Some(_) => "; its instance is stopped when its other invocations have ended",
+        Some(_) => "; its instance is replaced, and stopped when its other invocations have ended",
     };
     let text = format!("{}{consequence}", failure.message);
     outputs.add_notice(function, instance, Some(invocation), &text);

@@ -10,6 +10,7 @@ pub(crate) mod nested_calls;
 pub mod pool;
 pub mod pool_checks;
 mod pools;
+pub(crate) mod restart;
 pub mod runs;
 pub(crate) mod standby;
 pub mod stop_reason;

@@ -7,7 +7,7 @@
 //! # Where to look
 //!
 //! - Warm call: `invoker.rs` finds the function's pool, takes a slot and calls the instance.
-//! - Cold start: `router/pick.rs` chooses a node, the call waits in that node's pool, and `executor/state.rs` starts
+//! - Cold start: `router/pick.rs` chooses a node, the call waits in that node's pool, and `executor/state/scaler.rs` starts
 //!   instances.
 //! - Overload: `instances/wait_queue.rs` orders and bounds the waiting calls and jobs. `router/waiting_calls.rs` moves them to
 //!   other nodes, and `invoker/departures.rs` handles their callers' disconnects.
@@ -17,6 +17,8 @@
 //!   them, and `invoker/standby.rs` calls one for a check.
 //!   `executor/state/rollout.rs` decides when old instances drain and new ones may start.
 //!   `executor/state/releases.rs` shares `scaling.max` between releases.
+//! - Timeouts, `hearth restart` and a worker's new secret: `instances/pool/rolling.rs` marks the old instances, and
+//!   `executor/state/rolling.rs` replaces them. `restart.rs` coordinates the nodes. A leaving node: `supervisor/handoff.rs`.
 //! - Health: `health.rs` checks a new instance, and `instances/pool/health.rs` schedules later checks.
 //! - Images: `executor/prefetch.rs` keeps those of live releases unpacked on a second node.
 //! - Outages: `availability.rs` times how long a function has lacked instances, for `hearth doctor`.
@@ -74,6 +76,7 @@ mod remotes;
 pub mod replacement;
 mod request;
 pub mod requests;
+pub mod restart;
 pub mod results;
 pub mod router;
 pub mod scaling_report;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use peer_requests::{Body, Kind, PeerRequest, Problem};
 use protocol::{InvocationId, Space};
 
+use crate::instances::restart::{RestartReport, RestartRequest};
 use crate::instances::standby::{StandbyReport, StandbyRequest};
 use crate::volumes::DiskReport;
 
@@ -14,6 +15,8 @@ peer_requests::requests! {
     WithdrawCall(InvocationId) -> bool;
     /// Keeps standby instances ready. The response has a report for each request.
     Standby(Vec<StandbyRequest>) -> Vec<StandbyReport>;
+    /// Begins or continues to replace the instances of a function.
+    RestartFunction(RestartRequest) -> RestartReport;
     ReadDisks -> DiskReport;
     /// Asks whether the node offers sign-up on a non-loopback address.
     ExposesSignUp -> bool;

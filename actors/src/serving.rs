@@ -19,8 +19,8 @@ use crate::images::Images;
 use crate::invoker::ServerWaker;
 use crate::private_names::Relay;
 use crate::requests::{
-    ExposesSignUp, FindMissingIsolation, ReadDisks, ReadImageVolumes, ResolveLocalImage, Standby,
-    StartJob, WithdrawCall,
+    ExposesSignUp, FindMissingIsolation, ReadDisks, ReadImageVolumes, ResolveLocalImage,
+    RestartFunction, Standby, StartJob, WithdrawCall,
 };
 
 /// Dispatches each peer request to the responsible service.
@@ -53,6 +53,7 @@ impl Serving {
             .on(|this, WithdrawCall(id)| async move { this.control.invoker.withdraw(&id) })
             .on(|this, StartJob(ticket)| async move { this.control.invoker.jobs().redeem(ticket).await })
             .try_on(|this, request: Standby| async move { this.control.replacements.answer(request).await })
+            .try_on(|this, RestartFunction(request)| async move { this.control.restarts.ask_executor(request).await })
             .on(|this, ReadDisks| async move { this.control.volumes.report().await })
             .on(|this, ExposesSignUp| async move { this.control.exposes_sign_up })
             .on(|this, request: ReadImageVolumes| async move { this.images.volumes_if_present(request).await })

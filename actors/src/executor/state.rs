@@ -18,6 +18,7 @@ use crate::instances::budget::{Budget, Reservation};
 use crate::instances::history::Step;
 use crate::instances::journal::Journal;
 use crate::instances::pool_checks::PoolChecks;
+use crate::instances::restart::{Phase, RestartReport, RestartRequest};
 use crate::instances::standby::{StandbyReport, StandbyRequest, StandbyState};
 use crate::instances::wait_queue::WaitLimit;
 use crate::instances::{Kind, PoolKind, Pools};
@@ -36,6 +37,7 @@ mod peers;
 mod pools;
 mod releases;
 mod resources;
+mod rolling;
 mod rollout;
 mod scale;
 mod scaler;
@@ -138,10 +140,9 @@ impl State {
         self.inventory.pools.inherit_demand(&opened);
         for new in &changes.added {
             if let Some(old) = secrets::predecessor(new, &changes, registry) {
-                let until = turn.now + new.function.start_timeout(self.dependencies.start_timeout);
                 self.inventory
                     .pools
-                    .transfer(old, new.key, until, &self.inventory.starts);
+                    .transfer(old, new.key, turn.now, &self.inventory.starts);
             }
         }
         for key in outdated {
@@ -195,17 +196,15 @@ impl State {
             self.inventory.pools.close(key);
         }
 
-        // 2. Drain what must go regardless of load: superseded, unhealthy and displaced instances, and those with an old
-        // secret. An instance keeps its first stop reason, so this order also decides what the history shows.
+        // 2. Drain what must go regardless of load: superseded, unhealthy, displaced and overdue
+        // instances. An instance keeps its first stop reason, so this order also decides what the history shows.
         self.inventory.retire(key, turn);
         self.inventory.pools[key].apply_health(turn);
         let checks = self.inventory.pools[key].begin_health_checks(turn.now);
         turn.actions.extend(checks);
         let view = self.inventory.rollout_view(key, turn);
         self.inventory.roll_out(key, view, turn);
-        if let Some(pool) = self.inventory.pools.pool(key) {
-            pool.drain_overdue(turn.now);
-        }
+        self.inventory.pools[key].advance_rolling(self.dependencies.start_timeout, turn);
 
         // 3. Update the forecast, which steps 4 and 6 read.
         let coming = self.inventory.coming(key);
@@ -331,6 +330,42 @@ impl State {
         }
     }
 
+    /// Begins or continues to replace the instances of all versions of a function, and reports how far that is.
+    pub(super) fn on_restart_request(
+        &mut self,
+        request: &RestartRequest,
+        turn: &mut Turn<'_>,
+    ) -> RestartReport {
+        let mut report = RestartReport::default();
+        if !self.inventory.registry().is_loaded || self.inventory.adoption.is_in_progress() {
+            // The instances that outlived the node's last run are not in their pools yet.
+            report.phase = Phase::Waiting;
+            return report;
+        }
+        let pools = self.inventory.pools.active().filter(|(_, entry)| {
+            let function = entry.function();
+            let is_named =
+                function.space == request.space && function.function_id == request.function_id;
+            is_named && entry.is_current() && !entry.is_staged()
+        });
+        let pools: Vec<_> = pools
+            .filter_map(|(key, entry)| Some((key, Arc::clone(entry.pool()?))))
+            .collect();
+        for (key, pool) in pools {
+            let starts = self
+                .inventory
+                .starts
+                .of_pool(key)
+                .map(|(id, _)| id)
+                .collect();
+            self.inventory.pools[key].request_restart(request, starts, turn.now);
+            self.check_pool(key, turn);
+            let rolling = self.inventory.pools[key].rolling();
+            report.merge(rolling.report(&pool, self.inventory.coming(key), turn.now));
+        }
+        report
+    }
+
     /// Checks the pools that requested it, longest waiting call first.
     pub(super) fn check_pools(&mut self, keys: HashSet<InstanceKey>, turn: &mut Turn<'_>) {
         for key in self.inventory.pools.longest_waiting_first(keys) {
@@ -347,6 +382,7 @@ impl State {
             pool.clear_check_request();
         }
         entry.apply_health(turn);
+        entry.advance_rolling(self.dependencies.start_timeout, turn);
         self.inventory.pools.activate(key);
         self.inventory.stop_drained(key, turn);
         self.scale(key, turn);
@@ -380,7 +416,7 @@ impl State {
             let is_wanted =
                 entry.is_current() && entry.pool().is_some() && !self.inventory.is_shutting_down;
             match result {
-                Ok(launched) if is_wanted => entry.on_started(launched, reservation),
+                Ok(launched) if is_wanted => entry.on_started(id, launched, reservation),
                 Ok(launched) => turn.actions.push(self.inventory.stops.begin(
                     entry.provider(),
                     Some(entry.function()),
@@ -390,7 +426,12 @@ impl State {
                 )),
                 Err(failure) => {
                     drop(reservation);
-                    entry.on_start_failed(failure, now, self.dependencies.settings.start_backoff);
+                    entry.on_start_failed(
+                        id,
+                        failure,
+                        now,
+                        self.dependencies.settings.start_backoff,
+                    );
                     entry.reject_waiters(starting, now);
                 }
             }
@@ -410,7 +451,7 @@ impl State {
         self.inventory.starts.finish(id);
         if let Some(entry) = self.inventory.pools.get_mut(id.key()) {
             entry.report_starting(self.inventory.starts.count(id.key()));
-            entry.on_start_withdrawn(turn.now);
+            entry.on_start_withdrawn(id, turn.now);
         }
     }
 

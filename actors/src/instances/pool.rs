@@ -42,6 +42,8 @@ use health::Health;
 pub(crate) use health::HealthCheck;
 use isolation::{Isolation, Tenancy};
 use probation::Probation;
+use rolling::Marks;
+pub(crate) use rolling::Outdated;
 pub(crate) use status::InstanceStatus;
 pub use status::PoolStatus;
 use waiting::Queue;
@@ -113,8 +115,9 @@ struct PooledInstance {
     health: Health,
     probation: Probation,
     tenancy: Tenancy,
-    /// The drain deadline of an instance with an old secret value.
-    outdated_until: Option<Instant>,
+    /// When a call last received a response.
+    responded_at: Option<Instant>,
+    marks: Marks,
     /// Why the instance is draining; `None` if a call failed on it or its pool was closed.
     stop_reason: Option<StopReason>,
 }
@@ -272,7 +275,8 @@ impl Pool {
             health: Health::new(start_phases.is_some()),
             probation: Probation::default(),
             tenancy: Tenancy::default(),
-            outdated_until: None,
+            responded_at: None,
+            marks: Marks::default(),
             stop_reason: None,
         });
         self.grant(&mut slots, start_phases.as_ref());
@@ -318,14 +322,19 @@ impl Pool {
         // The clock is read only where it can restrict an instance's slots.
         let is_restricted = slots.instances.iter().any(PooledInstance::is_restricted);
         let now = is_restricted.then(Instant::now);
-        let running = slots.instances.iter().position(|instance| {
+        let has_slot = |instance: &PooledInstance| {
             let free = match now {
                 Some(now) => instance.free(self.concurrency, now),
                 None if instance.busy >= self.concurrency => 0,
                 None => self.concurrency.saturating_sub(instance.taken()),
             };
             instance.state == PooledInstanceState::Open && free > 0 && instance.frozen.is_none()
-        });
+        };
+        // An instance with a stuck call may hang as a whole, so it is the last choice.
+        let is_sound =
+            |instance: &PooledInstance| instance.marks.stuck_calls == 0 && has_slot(instance);
+        let running = (slots.instances.iter().position(is_sound))
+            .or_else(|| slots.instances.iter().position(has_slot));
         let index = running.or_else(|| slots.claim_frozen(self.concurrency))?;
         Some(self.take_at(slots, index))
     }
@@ -344,6 +353,7 @@ impl Pool {
             is_server_error: None,
             slot_use: None,
             has_caller_left: false,
+            is_stuck: false,
             is_returned: false,
             on_drop: OnDrop::Recycle,
         };
@@ -432,6 +442,7 @@ impl Slots {
             starting_since: None,
             busy: 0,
             needed: 0,
+            recent_peak: 0,
             forecast: None,
         }
     }
@@ -470,6 +481,7 @@ impl Slots {
         let mut probation = self.instances[index].probation;
         probation.on_response(is_server_error, has_alternative, now);
         self.instances[index].probation = probation;
+        self.instances[index].responded_at = Some(now);
     }
 
     /// Whether a job waits for an instance of its own, or an instance is still reserved for one.
@@ -515,6 +527,7 @@ impl PooledInstance {
     /// Whether [`Self::free`] may be lower than the number of unused slots.
     fn is_restricted(&self) -> bool {
         self.inherited.is_some()
+            || self.marks.stuck_calls > 0
             || self.probation.paused_until().is_some()
             || self.tenancy != Tenancy::Shared
     }
@@ -523,7 +536,7 @@ impl PooledInstance {
         let concurrency = match self.probation.paused_until() {
             _ if self.tenancy != Tenancy::Shared => 0,
             Some(until) => u32::from(now >= until),
-            None => concurrency,
+            None => concurrency.saturating_sub(self.marks.stuck_calls),
         };
         let inherited = self
             .inherited

@@ -149,7 +149,7 @@ impl Invoker {
                         };
                         let stream = stream.on_end(move |ended| {
                             let is_healthy = ended.err().is_none_or(|failure| {
-                                let is_kept = survives(&checkout, failure, is_visit);
+                                let is_kept = survives(&mut checkout, failure, is_visit);
                                 let call = FailedCall {
                                     function: &function,
                                     invocation: &id,
@@ -175,7 +175,7 @@ impl Invoker {
                 let is_healthy = matches!(
                     error,
                     ProviderError::Failed { .. } | ProviderError::StillWorking
-                ) || survives(&checkout, &failure, is_visit);
+                ) || survives(&mut checkout, &failure, is_visit);
                 checkout.finish(is_healthy);
                 let call = FailedCall {
                     function: &registered.function,
@@ -330,7 +330,7 @@ fn http_status(result: &Result<Reply, ProviderError>, function: &Function) -> Op
 
 /// Whether an instance stays in service after a failed call. It must still be listening, and timeouts are tolerated
 /// only for web requests.
-fn survives(checkout: &Checkout, failure: &Failure, is_visit: bool) -> bool {
+fn survives(checkout: &mut Checkout, failure: &Failure, is_visit: bool) -> bool {
     let is_lost = match failure.code {
         ErrorCode::DeadlineExceeded => {
             checkout.note_timeout();

@@ -25,6 +25,7 @@ mod serving;
 mod spreading;
 mod starts;
 mod streams;
+mod timeouts;
 mod waiting;
 
 type Outcome = Result<CompletedInvocation, Box<FailedInvocation>>;

@@ -43,6 +43,7 @@ use crate::processors::CpuMeter;
 use crate::registry_cache;
 use crate::remotes::RemoteProviders;
 use crate::replacement::Replacements;
+use crate::restart::Restarts;
 use crate::router::announce::{Announcer, StateAnnouncer};
 use crate::router::site_reader::{SiteReader, zone_hash};
 use crate::router::{self, RouteTable};
@@ -370,6 +371,11 @@ impl Startup {
             tunnels: Tunnels(Arc::clone(&relay)),
             availability: self.availability(),
             replacements: self.replacements(),
+            restarts: Restarts {
+                node_name: Arc::clone(&self.node_name),
+                peers: self.peers.clone(),
+                actor_table: self.actor_table.clone(),
+            },
             node_name: self.node_name,
             invoker,
             registry: self.registry.reader(),

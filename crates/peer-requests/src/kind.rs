@@ -52,6 +52,7 @@ kinds! {
     StartJob = "start-job ", SMALL, secs(15);
     WithdrawCall = "withdraw-call ", SMALL, secs(2);
     Standby = "standby ", LARGE, secs(2);
+    RestartFunction = "restart-function ", SMALL, secs(2);
     ReadDisks = "disks", SMALL, secs(5);
     ExposesSignUp = "exposes-sign-up", SMALL, secs(2);
     // The sender replaces these three timeouts by `docker.resolve_timeout`.

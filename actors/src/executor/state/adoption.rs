@@ -30,6 +30,11 @@ impl Adoption {
         self.listing.contains(&kind) && !self.listed.contains(&kind)
     }
 
+    /// Whether a first listing or an adoption is in progress.
+    pub(super) fn is_in_progress(&self) -> bool {
+        !self.pending.is_empty() || !self.listing.is_subset(&self.listed)
+    }
+
     pub(super) fn begin(&mut self, id: InstanceId, key: InstanceKey) {
         self.pending.insert(id, key);
     }

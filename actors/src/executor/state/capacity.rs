@@ -246,7 +246,10 @@ impl Capacity {
             self.budget.claim(key, function.limits().memory_mb);
             return evictions;
         }
-        self.budget.retain_claims(|other| *other != key);
+        // The memory of an instance that stopped first stays reserved for its replacement.
+        if !entry.rolling().is_owed() {
+            self.budget.retain_claims(|other| *other != key);
+        }
         Vec::new()
     }
 

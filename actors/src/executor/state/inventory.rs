@@ -101,7 +101,8 @@ impl Inventory {
         let is_used = entry.has_waiters() || !entry.pool_kind().is_empty() || self.coming(key) > 0;
         let is_wanted = entry.demand().is_active()
             || entry.function().scaling().min > 0
-            || entry.standby().is_some();
+            || entry.standby().is_some()
+            || entry.rolling().is_active();
         is_used || (entry.is_current() && is_wanted)
     }
 

@@ -200,13 +200,13 @@ impl PoolTable {
         }
     }
 
-    /// Moves a serving pool to an unused record, where its instances run `until` a deadline. The whole pool moves, so that
+    /// Moves a serving pool to an unused record, where its instances serve until they are replaced. The whole pool moves, so that
     /// running and waiting calls keep their places. The old record receives the empty pool.
     pub(super) fn transfer(
         &mut self,
         from: InstanceKey,
         to: InstanceKey,
-        until: Instant,
+        now: Instant,
         starts: &Starts,
     ) {
         let is_serving = self.get(from).is_some_and(PoolEntry::is_current)
@@ -223,7 +223,7 @@ impl PoolTable {
             self.entries.insert(from, old);
             for key in [from, to] {
                 if let Some(pool) = self.pool(key) {
-                    pool.move_to(key, until);
+                    pool.move_to(key, now);
                     pool.set_starting(starts.count(key));
                 }
                 self.publish(key);

@@ -57,17 +57,11 @@ pub(super) struct IdlePolicy {
     pub(super) is_superseded: bool,
 }
 
-/// The replacements for unhealthy instances, or for those with an `outdated` secret. They may exceed `scaling.max`, because
-/// the old instances serve until the new ones are healthy.
-pub(super) fn replacements(status: &PoolStatus, outdated: u32, coming: u32) -> Option<ScaleUp> {
-    let (count, reason) = if status.failing > 0 && status.failing == status.open && coming == 0 {
-        (1, "all instances fail their health check")
-    } else {
-        (outdated.saturating_sub(coming), "a secret has a new value")
-    };
-    (count > 0).then(|| ScaleUp {
-        count,
-        reason: reason.into(),
+/// The replacement for a pool whose instances are all unhealthy. It may exceed `scaling.max`, because they serve until it is ready.
+pub(super) fn for_health(status: &PoolStatus, coming: u32) -> Option<ScaleUp> {
+    (status.failing > 0 && status.failing == status.open && coming == 0).then(|| ScaleUp {
+        count: 1,
+        reason: "all instances fail their health check".into(),
     })
 }
 

@@ -171,7 +171,10 @@ impl Scaler {
             ..entry.plan(inventory.adoption.count(key), placement)
         };
         let backoff = self.dependencies.settings.start_backoff;
-        let mut wanted = entry.wanted_starts(&pool, coming, now, backoff, &plan);
+        let replacements = entry.replacements(&pool, coming);
+        let is_replacing = replacements.is_some();
+        let mut wanted =
+            replacements.unwrap_or_else(|| entry.wanted_starts(&pool, coming, now, backoff, &plan));
         if wanted.count == 0 {
             return;
         }
@@ -180,7 +183,9 @@ impl Scaler {
         if !budget.could_fit(memory_mb) {
             return pool.fail_waiters(&too_large(memory_mb, budget.memory_max_mb()));
         }
-        self.limit_to_shared_max(inventory, key, &mut wanted, turn);
+        if !is_replacing {
+            self.limit_to_shared_max(inventory, key, &mut wanted, turn);
+        }
         self.begin_starts(inventory, key, &pool, &wanted, &plan, turn);
     }
 
@@ -267,7 +272,35 @@ impl Scaler {
     fn free_capacity(&mut self, inventory: &mut Inventory, key: InstanceKey, turn: &mut Turn<'_>) {
         self.capacity.note_shortage(key);
         let evictions = self.capacity.evictions_for(inventory, key, turn);
+        let is_evicting = !evictions.is_empty();
         self.evict(inventory, evictions, Some(key), turn);
+        self.stop_first_if_full(inventory, key, is_evicting, turn);
+    }
+
+    /// Gives the capacity of an outdated instance to its replacement, if nothing else can make space for that.
+    fn stop_first_if_full(
+        &self,
+        inventory: &mut Inventory,
+        key: InstanceKey,
+        is_evicting: bool,
+        turn: &mut Turn<'_>,
+    ) {
+        let Some(pool) = inventory.pools.pool(key).cloned() else {
+            return;
+        };
+        let budget = &self.dependencies.budget;
+        let function = inventory.pools[key].function();
+        let memory_mb = function.limits().memory_mb;
+        let is_relief_coming = is_evicting
+            || budget.has_claim(key)
+            || inventory.coming(key) > 0
+            || inventory.stops.frees_capacity_soon(turn.now)
+            || inventory.stops.holds_capacity_of(function);
+        let rolling = inventory.pools[key].rolling_mut();
+        if rolling.on_shortage(&pool, is_relief_coming, turn.now) {
+            budget.claim(key, memory_mb);
+            inventory.stop_drained(key, turn);
+        }
     }
 
     /// Frees capacity for the pool `for_key`, or else for a one-off instance.

@@ -120,6 +120,14 @@ impl Stops {
         stops.filter_map(|(id, stop)| Some((id, stop.held.as_ref()?)))
     }
 
+    /// Whether an instance of a function is stopping, and its capacity is not promised to another pool.
+    pub(super) fn holds_capacity_of(&self, function: &Function) -> bool {
+        let mut holders = self.holders();
+        holders.any(|(_, held)| {
+            held.space == function.space && held.function_id == function.function_id
+        })
+    }
+
     pub(super) fn begin(
         &mut self,
         kind: Kind,

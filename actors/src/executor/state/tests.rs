@@ -19,6 +19,7 @@ mod health;
 mod order;
 mod releases;
 mod replacement;
+mod restart;
 mod secrets;
 mod share;
 mod shutdown;

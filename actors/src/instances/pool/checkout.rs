@@ -30,6 +30,8 @@ pub struct Checkout {
     /// Set for a job, and for a call that waited.
     pub(super) slot_use: Option<SlotUse>,
     pub(super) has_caller_left: bool,
+    /// Whether the call timed out or was cancelled, so that the instance may still be running it.
+    pub(super) is_stuck: bool,
     pub(super) is_returned: bool,
     pub(super) on_drop: OnDrop,
 }
@@ -97,8 +99,9 @@ impl Checkout {
         }
     }
 
-    /// Enables health checks of the instance even while all its slots are busy.
-    pub(crate) fn note_timeout(&self) {
+    /// Notes that the call timed out. This enables health checks of the instance even while all its slots are busy.
+    pub(crate) fn note_timeout(&mut self) {
+        self.is_stuck = true;
         self.pool.note_timeout(&self.id);
     }
 
@@ -125,7 +128,7 @@ impl Checkout {
         self.is_server_error = Some(status >= 500);
     }
 
-    /// Returns the slot. An unhealthy instance is drained and recycled.
+    /// Returns the slot. An unhealthy instance is recycled. After a timeout, its other slots serve until its replacement is ready.
     pub fn finish(mut self, is_healthy: bool) {
         self.give_back(is_healthy);
     }
@@ -137,7 +140,8 @@ impl Checkout {
         if self.sent_at.is_some() {
             self.entry.end();
         }
-        self.pool.release(self, is_healthy);
+        let stays_open = is_healthy || (self.is_stuck && self.keep_other_slots());
+        self.pool.release(self, stays_open);
     }
 }
 
@@ -153,6 +157,7 @@ impl Drop for Checkout {
             }
         };
         self.has_caller_left |= self.sent_at.is_some();
+        self.is_stuck = true;
         self.give_back(is_kept || self.sent_at.is_none());
     }
 }

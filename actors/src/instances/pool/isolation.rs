@@ -111,6 +111,7 @@ impl Slots {
                 && instance.used(Duration::ZERO) == 0
                 && instance.invoke.abandoned_calls() < concurrency
                 && instance.inherited.is_none()
+                && instance.marks.stuck_calls == 0
                 && instance
                     .probation
                     .paused_until()

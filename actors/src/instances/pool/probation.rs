@@ -1,5 +1,5 @@
 //! Limits the calls to a new instance that has only responded with 5xx. Some programs listen before they work, and would
-//! otherwise empty the queue by failing fast.
+//! otherwise empty the queue by failing fast. The same limit applies to an instance that may hang as a whole.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(super) enum Probation {
     /// The instance has not responded yet.
     #[default]
     Untested,
-    /// Every response was a 5xx. While another instance works, this one takes a single call after each pause.
+    /// Every response was a 5xx, or the instance has gone silent. While another instance works, this one takes a single call after each pause.
     Failing {
         pauses: u32,
         paused_until: Option<Instant>,
@@ -46,6 +46,14 @@ impl Probation {
         *self = Self::Failing {
             pauses: pauses.saturating_add(paused_until.is_some().into()),
             paused_until,
+        };
+    }
+
+    /// Records that a call timed out while the instance responded to nothing. The pause lets a quick replacement take the next calls.
+    pub(super) fn on_silence(&mut self, now: Instant) {
+        *self = Self::Failing {
+            pauses: 0,
+            paused_until: Some(now + PAUSES.exact_pause_at(0)),
         };
     }
 

@@ -58,6 +58,8 @@ pub(crate) struct InstanceStatus {
     pub(crate) is_open: bool,
     pub(crate) is_draining: bool,
     pub(crate) is_failing: bool,
+    /// Whether the instance waits for a replacement.
+    pub(crate) is_outdated: bool,
     pub(crate) idle_since: Instant,
     pub(crate) freeze: FreezeState,
     /// The reserved memory, which is below the instance's limit if `is_reclaimed`.
@@ -117,6 +119,7 @@ impl Pool {
             is_open: instance.state == PooledInstanceState::Open,
             is_draining: instance.state == PooledInstanceState::Draining,
             is_failing: instance.health.is_failing(),
+            is_outdated: instance.outdated().is_some(),
             idle_since: instance.idle_since,
             freeze: instance.freeze_state(),
             memory_mb: instance.reservation.memory_mb(),

@@ -48,7 +48,7 @@ async fn timeout_is_in_function_output_with_fate_of_instance() {
         (
             "many",
             2,
-            "; its instance is stopped when its other invocations have ended",
+            "; its instance is replaced, and stopped when its other invocations have ended",
         ),
     ] {
         let limits = json!({"limits": {"timeoutMs": 1000, "concurrency": concurrency}});

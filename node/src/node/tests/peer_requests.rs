@@ -77,6 +77,8 @@ fn requests_and_responses_keep_their_bytes() {
         WithdrawCall: r#"withdraw-call "call-1""# => "true", "false";
         Standby: r#"standby [{"change":1,"function":$FUNCTION,"secrets":[$SECRET],"replaces":["$KEY"],"share":1.0,"urgency":"StopFirst"}]"#
             => r#"[{"old":1,"ready":0,"has_route":false,"state":"Starting"}]"#;
+        RestartFunction: r#"restart-function {"id":1,"space":"s","function_id":"f","may_stop_first":false}"#
+            => r#"{"instances":2,"phase":"Full","has_stopped_first":false,"failure":null}"#;
         ReadDisks: "disks" => r#"{"node_id":"n1","node_name":"n1","labels":{},"available_bytes":{"Ok":1},"disks":[]}"#;
         ExposesSignUp: "exposes-sign-up" => "true";
         ResolveLocalImage: "local-image app:1" => r#"["sha256:$DIGEST"]"#;

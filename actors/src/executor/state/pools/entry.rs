@@ -10,14 +10,16 @@ use tokio::time::Instant;
 
 use crate::executor::state::backoff::StartBackoff;
 use crate::executor::state::demand::{MemoryUse, PoolDemand};
+use crate::executor::state::rolling::Rolling;
 use crate::executor::state::rollout::{self, PoolView};
 use crate::executor::state::scale::{self, Causes, IdlePolicy, Queue, ScaleUp};
 use crate::executor::state::spread::Spread;
 use crate::executor::state::standby::Standby;
 use crate::executor::state::timers::{ReleaseTimers, StopFirstTimers};
-use crate::executor::state::{Action, InstancePlacement, Turn};
+use crate::executor::state::{Action, InstancePlacement, StartId, Turn};
 use crate::instances::budget::Reservation;
 use crate::instances::history::Step;
+use crate::instances::restart::RestartRequest;
 use crate::instances::stop_reason::StopReason;
 use crate::instances::{Kind, Pool, PoolKind};
 use crate::router::plan::Plan;
@@ -32,6 +34,7 @@ pub(in crate::executor::state) struct PoolEntry {
     backoff: StartBackoff,
     demand: PoolDemand,
     spread: Spread,
+    rolling: Rolling,
     release: ReleaseTimers,
     stop_first: StopFirstTimers,
     standby: Option<Standby>,
@@ -48,6 +51,7 @@ impl PoolEntry {
             backoff: StartBackoff::default(),
             demand: PoolDemand::default(),
             spread: Spread::default(),
+            rolling: Rolling::default(),
             release: ReleaseTimers::default(),
             stop_first: StopFirstTimers::default(),
             standby: None,
@@ -66,6 +70,7 @@ impl PoolEntry {
     pub(super) fn close(&mut self) {
         self.is_current = false;
         self.standby = None;
+        self.rolling = Rolling::default();
         self.pool.close();
     }
 
@@ -141,6 +146,37 @@ impl PoolEntry {
 
     pub(crate) fn spread_mut(&mut self) -> &mut Spread {
         &mut self.spread
+    }
+
+    pub(crate) fn rolling(&self) -> &Rolling {
+        &self.rolling
+    }
+
+    pub(crate) fn rolling_mut(&mut self) -> &mut Rolling {
+        &mut self.rolling
+    }
+
+    /// Begins or continues a restart. `starts` are the pool's starts in progress.
+    pub(crate) fn request_restart(
+        &mut self,
+        request: &RestartRequest,
+        starts: Vec<StartId>,
+        now: Instant,
+    ) {
+        if let Some(pool) = self.pool.pool()
+            && self.rolling.on_request(request, pool, starts, now)
+        {
+            // Whatever made earlier starts fail may have been fixed.
+            self.backoff = StartBackoff::default();
+        }
+    }
+
+    /// Drains the outdated instances that cannot wait for their replacements. `start_timeout` is the node's.
+    pub(crate) fn advance_rolling(&mut self, start_timeout: Duration, turn: &Turn<'_>) {
+        if let Some(pool) = self.pool.pool() {
+            self.rolling
+                .advance(&self.registered, pool, start_timeout, turn);
+        }
     }
 
     pub(crate) fn is_staged(&self) -> bool {
@@ -240,6 +276,13 @@ impl PoolEntry {
             || self.has_waiters()
             || pool.status().failing > 0
             || pool.outdated() > 0
+            || self.rolling.is_owed()
+    }
+
+    /// The starts that replace unhealthy or outdated instances. They come before all others.
+    pub(crate) fn replacements(&self, pool: &Pool, coming: u32) -> Option<ScaleUp> {
+        scale::for_health(&pool.status(), coming)
+            .or_else(|| self.rolling.wanted_starts(pool, coming))
     }
 
     pub(crate) fn wanted_starts(
@@ -251,9 +294,6 @@ impl PoolEntry {
         plan: &Plan,
     ) -> ScaleUp {
         let status = pool.status();
-        if let Some(replacements) = scale::replacements(&status, pool.outdated(), coming) {
-            return replacements;
-        }
         let local = status.open.saturating_add(coming);
         let queue = Queue {
             waiters: status.waiters + status.isolated_waiters * pool.concurrency() as usize,
@@ -284,23 +324,38 @@ impl PoolEntry {
     pub(crate) fn on_start_begun(&mut self, starting: u32) {
         self.report_starting(starting);
         self.demand.on_start();
+        self.rolling.on_start_begun();
     }
 
-    pub(crate) fn on_started(&mut self, launched: LaunchedInstance, reservation: Reservation) {
+    pub(crate) fn on_started(
+        &mut self,
+        start: StartId,
+        launched: LaunchedInstance,
+        reservation: Reservation,
+    ) {
         self.backoff.on_started();
-        if let Some(pool) = self.pool() {
+        if let Some(pool) = self.pool.pool() {
             pool.add(
-                launched.id,
+                launched.id.clone(),
                 launched.invoke,
                 Some(launched.phases),
                 None,
                 reservation,
             );
-            pool.drain_replaced();
+            self.rolling.on_started(pool, start, &launched.id);
         }
     }
 
-    pub(crate) fn on_start_failed(&mut self, failure: Failure, now: Instant, backoff: Duration) {
+    pub(crate) fn on_start_failed(
+        &mut self,
+        start: StartId,
+        failure: Failure,
+        now: Instant,
+        backoff: Duration,
+    ) {
+        if let Some(pool) = self.pool.pool() {
+            self.rolling.on_start_failed(pool, start, &failure);
+        }
         if let Some(standby) = &mut self.standby {
             standby.on_start_failed(&failure);
         }
@@ -313,7 +368,8 @@ impl PoolEntry {
         }
     }
 
-    pub(crate) fn on_start_withdrawn(&mut self, now: Instant) {
+    pub(crate) fn on_start_withdrawn(&mut self, start: StartId, now: Instant) {
+        self.rolling.on_start_withdrawn(start);
         self.stop_first.on_start_withdrawn(now);
         if let Some(pool) = self.pool() {
             let reason = "the start was cancelled because another node has a replica of the worker";
@@ -449,8 +505,14 @@ impl PoolEntry {
         };
         let mut instances = pool.instances();
         instances.retain(|instance| instance.is_open);
-        // Reclaimed instances stop first, then frozen ones, then the youngest.
-        instances.sort_by_key(|instance| (instance.freeze.is_frozen(), instance.is_reclaimed));
+        // Outdated instances stop first, then reclaimed ones, then frozen ones, then the youngest.
+        instances.sort_by_key(|instance| {
+            (
+                instance.is_outdated,
+                instance.freeze.is_frozen(),
+                instance.is_reclaimed,
+            )
+        });
         let mut open = u32::try_from(instances.len()).unwrap_or(u32::MAX);
         for instance in instances.iter().rev().filter(|instance| instance.busy == 0) {
             if let Some(reason) = policy.stop_reason(open, now.duration_since(instance.idle_since))

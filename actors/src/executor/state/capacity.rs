@@ -2,7 +2,8 @@
 //!
 //! Memory is first reclaimed from frozen instances. If that is not enough, the node evicts the least valuable idle
 //! instances, then instances of spaces that exceed their fair share, and finally instances of functions in the same space
-//! that have several. It never evicts a protected instance.
+//! that have several. It never evicts a protected instance. The last instance of a function in regular use does not count
+//! as idle, unless the pool that needs capacity has no instance on any node.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -51,6 +52,8 @@ struct Candidate {
     /// Expected invocations per second and reserved MiB.
     value: f64,
     is_slow_to_stop: bool,
+    /// Whether its function is in regular use, and would have no instance left on this node.
+    is_last_in_use: bool,
 }
 
 impl Capacity {
@@ -157,6 +160,11 @@ impl Capacity {
         };
         let mut candidates = self.candidates(inventory, for_key);
         let entry = &inventory.pools[for_key];
+        // A reclaimed instance cannot serve before it has its memory back.
+        if inventory.in_cluster(for_key, turn.placement) > entry.pool_kind().status().reclaimed {
+            // Instances on peers do not excuse this, because a backlog would make every node evict its own at the same time.
+            candidates.retain(|candidate| !candidate.is_last_in_use);
+        }
         if FairShare::new(inventory, &self.budget).is_exceeded_without_calls(entry, now) {
             let space = &entry.function().space;
             candidates
@@ -323,6 +331,7 @@ impl Capacity {
                     instance,
                     value,
                     is_slow_to_stop: inventory.stops.is_slow(function),
+                    is_last_in_use: up == 1 && entry.demand().is_in_regular_use(),
                 }
             }));
         }

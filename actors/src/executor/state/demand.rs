@@ -16,6 +16,10 @@ use crate::instances::pool::{InstanceDemand, Pool};
 
 const MINUTE: Seconds = 60.0;
 
+/// A pool is in regular use if this many sweeps have seen calls within this time. One call a minute is enough.
+const REGULAR_USES: usize = 3;
+const REGULAR_WITHIN: Seconds = 3.5 * MINUTE;
+
 /// The demand for the instances of one pool.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PoolDemand {
@@ -26,6 +30,9 @@ pub(super) struct PoolDemand {
     decision: Option<Decision>,
     /// The most instances that were needed in the last ten minutes.
     recent_peak: u32,
+    /// The latest sweeps that saw calls, newest first.
+    used_at: [Option<Seconds>; REGULAR_USES],
+    is_in_regular_use: bool,
     /// Instances to start before an invocation needs them.
     ahead: u32,
     /// Whether to start an instance without waiting for a call, because the function's previous record had one here.
@@ -108,6 +115,11 @@ impl PoolDemand {
         self.recent_peak
     }
 
+    /// Whether calls keep arriving on this node, so that an evicted instance would have to start again soon.
+    pub(super) fn is_in_regular_use(&self) -> bool {
+        self.is_in_regular_use
+    }
+
     pub(super) fn ahead(&self) -> u32 {
         self.ahead
     }
@@ -153,6 +165,12 @@ impl PoolDemand {
             need.now = need.now.min(up);
             need.peak = need.peak.min(up.max(1));
         }
+        if need.peak > 0 && open > 0 {
+            self.used_at.rotate_right(1);
+            self.used_at[0] = Some(now);
+        }
+        self.is_in_regular_use =
+            self.used_at[REGULAR_USES - 1].is_some_and(|at| now < at + REGULAR_WITHIN);
         if need == InstanceDemand::default() && up == 0 && self.decision.is_none() {
             return;
         }

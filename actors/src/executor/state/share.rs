@@ -35,6 +35,8 @@ enum Disruption {
     Idle,
     EndsAnyway,
     Busy,
+    /// The holder is the only instance of a function in regular use.
+    SoleInUse,
     /// The holder has a long stop timeout, and is already stopping or draining.
     StoppingSlowly,
     /// The holder has a long stop timeout.
@@ -189,12 +191,14 @@ impl<'a> FairShare<'a> {
             }
         }
         let is_slow = self.inventory.stops.is_slow(entry.function());
+        let is_sole = entry.has_sole_instance_in_use();
         holders.extend(instances.into_iter().map(|instance| Holder {
             size: Resources::of_instance(instance.memory_mb),
             disruption: match (instance.is_open, instance.busy) {
                 (false, _) if is_slow => Disruption::StoppingSlowly,
                 (true, _) if is_slow => Disruption::SlowToStop,
                 (false, _) => Disruption::EndsAnyway,
+                (true, _) if is_sole => Disruption::SoleInUse,
                 (true, 0) => Disruption::Idle,
                 (true, _) => Disruption::Busy,
             },

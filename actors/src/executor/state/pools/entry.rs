@@ -235,6 +235,11 @@ impl PoolEntry {
         status.open.min(needed.max(1)).max(is_awaited.into())
     }
 
+    /// Whether the pool has only one instance on this node, and calls keep arriving for it.
+    pub(crate) fn has_sole_instance_in_use(&self) -> bool {
+        self.demand.is_in_regular_use() && self.pool.instances() == 1
+    }
+
     pub(crate) fn has_waiters(&self) -> bool {
         match &self.pool {
             PoolKind::Pool(pool) => pool.waited_since().is_some(),

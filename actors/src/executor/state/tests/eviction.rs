@@ -112,6 +112,61 @@ async fn instance_with_fewest_expected_calls_is_evicted() {
     );
 }
 
+/// Starts an instance, which then receives a call every second.
+async fn use_regularly(fixture: &mut StateFixture, record: &RegisteredFunction) {
+    fixture.start_instance(record).await.finish(true);
+    for _ in 0..3 {
+        fixture.pool(record).try_checkout().unwrap().finish(true);
+        fixture.now += Duration::from_secs(1);
+        assert!(fixture.sweep(&NOT_HOME).is_empty());
+    }
+}
+
+fn in_space(space: &str, id: &str, memory_mb: u32) -> Arc<RegisteredFunction> {
+    let limits = json!({"memoryMb": memory_mb});
+    let scaling = json!({"idleSeconds": 3600});
+    registered(
+        id,
+        &json!({"space": space, "limits": limits, "scaling": scaling}),
+    )
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_spares_the_only_instance_of_a_function_while_it_is_in_regular_use() {
+    for space in ["small", "busy"] {
+        let small = in_space(space, "small", 128);
+        let [backlog, other] = ["backlog", "other"].map(|id| in_space("busy", id, 256));
+        let mut fixture = StateFixture::with_budget(&[&small, &backlog, &other], 3 * 256);
+        use_regularly(&mut fixture, &small).await;
+        let _running = fixture.start_instance(&other).await;
+        let _also_running = fixture.start_instance(&backlog).await;
+        fixture.wait(&backlog, 20).await;
+        assert!(fixture.check_pool(&backlog, &NOT_HOME).is_empty());
+
+        fixture.now += Duration::from_mins(4);
+        let mut actions = fixture.sweep(&NOT_HOME);
+        actions.extend(fixture.check_pool(&backlog, &NOT_HOME));
+        assert_eq!(stopped(&actions), ["started-1"], "in space {space}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_instance_in_regular_use_is_evicted_for_a_first_instance_or_a_smaller_space() {
+    for case @ (used_mb, on_peers, stops) in [(256, 1, 0), (256, 0, 1), (384, 1, 1)] {
+        let used = in_space("one", "used", used_mb);
+        let waiting = in_space("two", "waiting", 256);
+        let mut fixture = StateFixture::with_budget(&[&used, &waiting], 384);
+        use_regularly(&mut fixture, &used).await;
+        fixture.wait(&waiting, 1).await;
+        let placement = FakePlacement {
+            instances: on_peers,
+            is_home: false,
+        };
+        let actions = fixture.check_pool(&waiting, &placement);
+        assert_eq!(stopped(&actions).len(), stops, "{case:?}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn function_with_half_of_the_memory_evicts_nothing() {
     let idle = registered("idle", &json!({}));

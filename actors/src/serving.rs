@@ -49,21 +49,28 @@ impl Serving {
 
     fn add_handlers(self: &Arc<Self>) {
         let handlers = self.control.handlers.of(self);
-        handlers
-            .on(|this, WithdrawCall(id)| async move { this.control.invoker.withdraw(&id) })
-            .on(|this, StartJob(ticket)| async move { this.control.invoker.jobs().redeem(ticket).await })
-            .try_on(|this, request: Standby| async move { this.control.replacements.answer(request).await })
-            .try_on(|this, RestartFunction(request)| async move { this.control.restarts.ask_executor(request).await })
-            .on(|this, ReadDisks| async move { this.control.volumes.report().await })
-            .on(|this, ExposesSignUp| async move { this.control.exposes_sign_up })
-            .on(|this, request: ReadImageVolumes| async move { this.images.volumes_if_present(request).await })
-            .on(|this, FindMissingIsolation| async move {
-                Problem(this.images.missing_isolation().await.map(str::to_owned))
-            })
-            .try_on(|this, ResolveLocalImage(image)| async move {
-                let digests = this.images.resolve_local_image(&image).await;
-                digests.map_err(|failure| failure.message)
-            });
+        handlers.on(|this, WithdrawCall(id)| async move { this.control.invoker.withdraw(&id) });
+        handlers.on(|this, StartJob(ticket)| async move {
+            this.control.invoker.jobs().redeem(ticket).await
+        });
+        handlers.try_on(|this, request: Standby| async move {
+            this.control.replacements.answer(request).await
+        });
+        handlers.try_on(|this, RestartFunction(request)| async move {
+            this.control.restarts.ask_executor(request).await
+        });
+        handlers.on(|this, ReadDisks| async move { this.control.volumes.report().await });
+        handlers.on(|this, ExposesSignUp| async move { this.control.exposes_sign_up });
+        handlers.on(|this, request: ReadImageVolumes| async move {
+            this.images.volumes_if_present(request).await
+        });
+        handlers.on(|this, FindMissingIsolation| async move {
+            Problem(this.images.missing_isolation().await.map(str::to_owned))
+        });
+        handlers.try_on(|this, ResolveLocalImage(image)| async move {
+            let digests = this.images.resolve_local_image(&image).await;
+            digests.map_err(|failure| failure.message)
+        });
     }
 }
 

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use protocol::alert::AlertTarget;
 use protocol::silence::Silence;
+use protocol::stored::encode;
 use serde::{Deserialize, Serialize};
 use store::{Change, Entry, Follower, Store, WatchEvent};
 use support::failure_log::FailureLog;
 use tokio::sync::Notify;
 
-use crate::peers::encode;
 use crate::tracker::{Attempt, Tracker};
 
 const FILE: &str = "alerts.snapshot";

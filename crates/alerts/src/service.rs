@@ -26,7 +26,7 @@ use crate::requests::{RelayAlert, SyncAlerts, SyncResponse};
 use crate::silences::{self, KnownNames, SilenceStore};
 use crate::targets::TargetStore;
 use crate::tracker::{Observation, id_of};
-use crate::{CHECK, Error, Transport};
+use crate::{CHECK, Error, SendError, Transport};
 
 #[cfg(test)]
 mod tests;
@@ -245,20 +245,19 @@ impl Alerts {
                     tracker: this.replica.tracker(),
                 }
             })
-            .try_on(
-                |this,
-                 RelayAlert {
-                     version,
-                     body,
-                     query,
-                 }| async move {
-                    let targets = this.replica.targets();
-                    let target = targets.iter().find(|target| target.version == version);
-                    let target =
-                        target.ok_or_else(|| "it does not know the target yet".to_owned())?;
-                    Ok(this.dispatcher.send_directly(target, body, &query).await)
-                },
-            );
+            .try_on(Self::relay);
+    }
+
+    async fn relay(self: Arc<Self>, request: RelayAlert) -> Result<Result<(), SendError>, String> {
+        let targets = self.replica.targets();
+        let target = targets
+            .iter()
+            .find(|target| target.version == request.version);
+        let target = target.ok_or_else(|| "it does not know the target yet".to_owned())?;
+        let sent = self
+            .dispatcher
+            .send_directly(target, request.body, &request.query);
+        Ok(sent.await)
     }
 
     /// Sends alerts and heartbeats until the future is dropped. In a drill, it returns at once.

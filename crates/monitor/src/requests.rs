@@ -97,15 +97,26 @@ impl Monitor {
 
     pub(crate) fn add_handlers(self: &Arc<Self>) {
         let handlers = self.control.handlers.of(self);
-        handlers
-            .on(|this, ReadActivity| async move { this.node_report() })
-            .on(|this, ReadHistory { scope, range }| async move { this.history_here(&scope, range).await })
-            .on(|this, ReadEventSteps { space, id }| async move { this.event_steps_here(&space, id.as_deref()) })
-            .on(|this, CountQueued(space)| async move { count_queued_in(this.emitter.queue(), &space) })
-            .on(|this, SearchLines(filter)| async move { this.lines_here(filter).await })
-            .on(|this, SearchOldestLines(filter)| async move { this.oldest_lines_here(filter).await })
-            .on(|this, SearchCalls(filter)| async move { this.calls_here(filter).await })
-            .on(|this, SearchDeadLetters { selection, limit }| async move { this.search_here(&selection, limit).await })
-            .on(|this, ChangeDeadLetters { selection, change }| async move { this.change_here(&selection, change).await });
+        handlers.on(|this, ReadActivity| async move { this.node_report() });
+        handlers.on(|this, ReadHistory { scope, range }| async move {
+            this.history_here(&scope, range).await
+        });
+        handlers.on(|this, ReadEventSteps { space, id }| async move {
+            this.event_steps_here(&space, id.as_deref())
+        });
+        handlers.on(|this, CountQueued(space)| async move {
+            count_queued_in(this.emitter.queue(), &space)
+        });
+        handlers.on(|this, SearchLines(filter)| async move { this.lines_here(filter).await });
+        handlers.on(|this, SearchOldestLines(filter)| async move {
+            this.oldest_lines_here(filter).await
+        });
+        handlers.on(|this, SearchCalls(filter)| async move { this.calls_here(filter).await });
+        handlers.on(|this, SearchDeadLetters { selection, limit }| async move {
+            this.search_here(&selection, limit).await
+        });
+        handlers.on(|this, ChangeDeadLetters { selection, change }| async move {
+            this.change_here(&selection, change).await
+        });
     }
 }

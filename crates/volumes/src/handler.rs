@@ -18,43 +18,38 @@ use crate::{Error, Volumes};
 impl Volumes {
     pub(crate) fn add_handlers(self: &Arc<Self>) {
         let handlers = self.args.control.handlers.of(self);
-        handlers
-            .on(|this, ReportVolumes| async move {
-                Outcome(this.report().await)
-            })
-            .on(|this, StartOperation { space, name, task }| async move {
-                Outcome(this.start(&space, &name, task))
-            })
-            .on(|this, FindOperation { space, id }| async move {
-                Outcome(Ok(this.operations.find(&space, &id)))
-            })
-            .on(|this, ListBackups { space, name, from }| async move {
-                let markers = this.markers(&space, &name, from.as_deref(), usize::MAX).await;
-                let backup = |(_, marker): (_, Marker)| marker.backup;
-                Outcome(markers.map(|all| all.into_iter().map(backup).collect()))
-            })
-            .on(|this, request: FindBackup| async move {
-                Outcome(this.finds_backup(request).await)
-            })
-            .on(|this, FetchPassword| async move {
-                Outcome(this.password().await.map(drop))
-            })
-            .on(|this, FindPassword { fingerprint }| async move {
-                Outcome(this.password_files.find(&fingerprint).await)
-            })
-            .on(|this, FetchImage { volume, operation }| async move {
-                Outcome(this.fetch_image(&volume, &operation).await)
-            })
-            .on(|this, ImportDisk { label, operation }| async move {
-                Outcome(this.import(&label, operation).await)
-            })
-            .on(|this, ReadChunk { disk, offset }| async move {
-                let chunk = this.transfers.read_chunk(&disk, offset).await;
-                Outcome(chunk.map(|chunk| Raw(chunk.into())))
-            })
-            .on(|this, ReconcileDisks| async move {
-                Outcome(this.reconcile().await)
-            });
+        handlers.on(|this, ReportVolumes| async move { Outcome(this.report().await) });
+        handlers.on(|this, StartOperation { space, name, task }| async move {
+            Outcome(this.start(&space, &name, task))
+        });
+        handlers.on(|this, FindOperation { space, id }| async move {
+            Outcome(Ok(this.operations.find(&space, &id)))
+        });
+        handlers.on(|this, ListBackups { space, name, from }| async move {
+            let markers = this
+                .markers(&space, &name, from.as_deref(), usize::MAX)
+                .await;
+            let backup = |(_, marker): (_, Marker)| marker.backup;
+            Outcome(markers.map(|all| all.into_iter().map(backup).collect()))
+        });
+        handlers.on(|this, request: FindBackup| async move {
+            Outcome(this.finds_backup(request).await)
+        });
+        handlers.on(|this, FetchPassword| async move { Outcome(this.password().await.map(drop)) });
+        handlers.on(|this, FindPassword { fingerprint }| async move {
+            Outcome(this.password_files.find(&fingerprint).await)
+        });
+        handlers.on(|this, FetchImage { volume, operation }| async move {
+            Outcome(this.fetch_image(&volume, &operation).await)
+        });
+        handlers.on(|this, ImportDisk { label, operation }| async move {
+            Outcome(this.import(&label, operation).await)
+        });
+        handlers.on(|this, ReadChunk { disk, offset }| async move {
+            let chunk = this.transfers.read_chunk(&disk, offset).await;
+            Outcome(chunk.map(|chunk| Raw(chunk.into())))
+        });
+        handlers.on(|this, ReconcileDisks| async move { Outcome(this.reconcile().await) });
     }
 
     async fn finds_backup(&self, request: FindBackup) -> Result<bool, Error> {

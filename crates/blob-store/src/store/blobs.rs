@@ -232,7 +232,11 @@ impl Packages {
     pub async fn is_blob_available(&self, space: Option<&Space>, blob: Blob) -> bool {
         blob.size == 0
             || self.has_blob(space, blob).await
-            || self.find_holder(space, blob).await.is_some()
+            || self
+                .probe_peers(Item::Blob(space, blob))
+                .next()
+                .await
+                .is_some()
     }
 
     /// Streams a blob. Without an intact local copy, relays a peer's copy without storing it; on a digest mismatch, the

@@ -47,7 +47,7 @@ impl Holders {
                 Ok(Some(peer)) => return Some(peer),
                 Ok(None) => {}
                 Err(error) => {
-                    self.why_missing = format!("no peer that responded has it, and {error}")
+                    self.why_missing = format!("no peer that responded has it, and {error}");
                 }
             }
         }

@@ -91,6 +91,8 @@ struct Slots {
     needed: u32,
     /// The most instances that calls have needed in the last ten minutes, as of the last sweep.
     recent_peak: u32,
+    /// Whether a slot was taken since [`Pool::take_new_calls`].
+    has_new_calls: bool,
     /// The executor's latest forecast.
     forecast: Option<ScalingForecast>,
 }
@@ -208,6 +210,11 @@ impl Pool {
             now: now.div_ceil(self.concurrency),
             peak: peak.div_ceil(self.concurrency),
         }
+    }
+
+    /// Returns whether a call has begun since the last time.
+    pub(crate) fn take_new_calls(&self) -> bool {
+        std::mem::take(&mut self.slots.lock().has_new_calls)
     }
 
     /// Raises the peak demand to account for invocations that this pool did not see.
@@ -358,6 +365,7 @@ impl Pool {
             on_drop: OnDrop::Recycle,
         };
         slots.busy += 1;
+        slots.has_new_calls = true;
         checkout
     }
 
@@ -443,6 +451,7 @@ impl Slots {
             busy: 0,
             needed: 0,
             recent_peak: 0,
+            has_new_calls: false,
             forecast: None,
         }
     }

@@ -16,7 +16,7 @@ use crate::instances::pool::{InstanceDemand, Pool};
 
 const MINUTE: Seconds = 60.0;
 
-/// A pool is in regular use if this many sweeps have seen calls within this time. One call a minute is enough.
+/// A pool is in regular use if this many sweeps have seen new calls within this time. One call a minute is enough.
 const REGULAR_USES: usize = 3;
 const REGULAR_WITHIN: Seconds = 3.5 * MINUTE;
 
@@ -30,7 +30,7 @@ pub(super) struct PoolDemand {
     decision: Option<Decision>,
     /// The most instances that were needed in the last ten minutes.
     recent_peak: u32,
-    /// The latest sweeps that saw calls, newest first.
+    /// The latest sweeps that saw new calls, newest first.
     used_at: [Option<Seconds>; REGULAR_USES],
     is_in_regular_use: bool,
     /// Instances to start before an invocation needs them.
@@ -165,7 +165,7 @@ impl PoolDemand {
             need.now = need.now.min(up);
             need.peak = need.peak.min(up.max(1));
         }
-        if need.peak > 0 && open > 0 {
+        if pool.take_new_calls() {
             self.used_at.rotate_right(1);
             self.used_at[0] = Some(now);
         }

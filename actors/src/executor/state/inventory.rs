@@ -127,7 +127,7 @@ impl Inventory {
         };
         if entry.is_pinned() {
             let active = self
-                .registry
+                .registry()
                 .active_record(&function.space, &function.function_id);
             // A restarted executor has its pools before it has a registry.
             view.has_lost_volumes =

@@ -201,7 +201,7 @@ impl Images {
                 Ok(Some(found)) => return Some(found),
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::info!(request = ?R::KIND, %error, "image lookup on a peer failed")
+                    tracing::info!(request = ?R::KIND, %error, "image lookup on a peer failed");
                 }
             }
         }

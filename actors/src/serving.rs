@@ -131,16 +131,16 @@ mod tests {
         let node = node_with_peers().await;
         let images = &node.running.serving.images;
         // The peer rejects the request, like a node of version 0.2.
-        assert_eq!(images.isolation_gap().await, None);
+        assert_eq!(images.missing_isolation().await, None);
         node.peers.answer_queries("");
-        assert_eq!(images.isolation_gap().await, None);
+        assert_eq!(images.missing_isolation().await, None);
         node.peers.answer_queries("the firewall");
         assert_eq!(
-            images.isolation_gap().await.unwrap(),
+            images.missing_isolation().await.unwrap(),
             "node n2 lacks the firewall"
         );
         node.peers.hang_queries();
-        let gap = images.isolation_gap().await.unwrap();
+        let gap = images.missing_isolation().await.unwrap();
         assert!(gap.starts_with("node n2 did not confirm"), "{gap}");
     }
 

@@ -74,7 +74,7 @@ async fn private_connection_waits_five_seconds_for_the_node_of_its_volume() {
         registry: shared.registry,
         pools: shared.pools,
         routes: shared.routes,
-        client: shared.client,
+        client: Arc::new(node.peers.clone()),
         start_timeout: shared.start_timeout,
         connections_max: 1,
         connections: Arc::default(),

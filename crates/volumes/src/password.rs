@@ -110,7 +110,7 @@ impl Volumes {
                 Err(why) => {
                     error = Error::Unreachable(format!(
                         "a node that may have the recovery key did not provide it: {why}"
-                    ))
+                    ));
                 }
             }
         }

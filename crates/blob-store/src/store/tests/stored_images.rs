@@ -15,7 +15,7 @@ use protocol::package::Digest;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::{FUNCTION, Node, nodes, space};
+use super::{FUNCTION, Node, answer, nodes, space};
 use crate::store::blobs::blob_name;
 use crate::store::images::ImageSweep;
 use crate::{Args, Error, ImageRuntime, ImageUse, Packages};

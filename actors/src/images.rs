@@ -99,7 +99,7 @@ impl Images {
         self
     }
 
-    pub(crate) async fn missing_isolation(&self) -> Option<&'static str> {
+    pub(crate) async fn missing_isolation_here(&self) -> Option<&'static str> {
         let launch = self.launchers.get(Kind::Container)?;
         launch.missing_isolation().await
     }
@@ -356,7 +356,7 @@ impl Capabilities for Images {
     }
 
     async fn missing_isolation(&self) -> Option<String> {
-        if let Some(missing) = self.missing_isolation().await {
+        if let Some(missing) = self.missing_isolation_here().await {
             return Some(format!("this node lacks {missing}"));
         }
         let routes = self.routes.get();

@@ -65,7 +65,12 @@ impl Serving {
             this.images.volumes_if_present(request).await
         });
         handlers.on(|this, FindMissingIsolation| async move {
-            Problem(this.images.missing_isolation().await.map(str::to_owned))
+            Problem(
+                this.images
+                    .missing_isolation_here()
+                    .await
+                    .map(str::to_owned),
+            )
         });
         handlers.try_on(|this, ResolveLocalImage(image)| async move {
             let digests = this.images.resolve_local_image(&image).await;

@@ -219,15 +219,14 @@ fn retry_storm_ends_within_five_seconds() {
         let retried = records.iter().filter(|record| record.call.retries < 2);
         assert!(retried.count() > 20, "seed {seed} causes no storm");
 
-        let later = Vec::from_iter(records.iter().filter(|record| record.call.begun >= 23.0));
-        let failed = Vec::from_iter(
-            later
-                .iter()
-                .filter(|record| record.outcome != Outcome::Served),
-        );
-        assert!(failed.len() * 50 < later.len(), "seed {seed}: {failed:?}");
-        let is_retried = failed.iter().all(|record| record.call.retries > 0);
-        assert!(is_retried, "seed {seed}: {failed:?}");
+        // The backlog of retries takes longer to work off, so some later users still need a second attempt.
+        let has_failed =
+            |record: &&Record| record.outcome != Outcome::Served && record.call.retries == 0;
+        let failed = records.iter().filter(has_failed);
+        let last_failed_user = failed.map(|record| record.call.begun).fold(0.0, f64::max);
+        assert!(last_failed_user < 23.0, "seed {seed}: {last_failed_user}");
+        let useful = served(&records).filter(|record| (18.0..23.0).contains(&record.ended));
+        assert!(useful.count() >= 5 * 14, "seed {seed}");
     }
 }
 

@@ -157,7 +157,7 @@ impl StateFixture {
 
     fn set_registry(&mut self, records: &[&Arc<RegisteredFunction>]) -> Vec<Action> {
         self.turn(&NOT_HOME, |state, turn| {
-            state.on_registry(&registry(records), turn)
+            state.on_registry(&registry(records), turn);
         })
     }
 
@@ -200,7 +200,7 @@ impl StateFixture {
         self.started += 1;
         let result = result.map(|()| launched(&format!("started-{}", self.started)));
         self.turn(&NOT_HOME, |state, turn| {
-            state.on_started(id, result, reservation, turn)
+            state.on_started(id, result, reservation, turn);
         })
     }
 
@@ -216,7 +216,7 @@ impl StateFixture {
         let before = self.state.on_listing(Kind::Process);
         self.state.on_listing_ended(Kind::Process);
         self.turn(&NOT_HOME, |state, turn| {
-            state.on_listed(Kind::Process, found, &before, turn)
+            state.on_listed(Kind::Process, found, &before, turn);
         })
     }
 
@@ -230,7 +230,7 @@ impl StateFixture {
             Err(failure())
         };
         self.turn(&NOT_HOME, |state, turn| {
-            state.on_adopted(kind, &found, result, SystemTime::now(), turn)
+            state.on_adopted(kind, &found, result, SystemTime::now(), turn);
         })
     }
 }
@@ -381,7 +381,7 @@ async fn instance_that_dies_at_once_is_restarted_with_backoff() {
     let start = only(fixture.sweep(&HOME));
     fixture.started(start, Ok(()));
     let actions = fixture.turn(&HOME, |state, turn| {
-        state.on_instance_gone(Kind::Process, &instance_id("started-1"), turn)
+        state.on_instance_gone(Kind::Process, &instance_id("started-1"), turn);
     });
     assert_eq!((stopped(&actions).len(), starts(&actions)), (1, 0));
     assert_eq!(starts(&fixture.sweep(&HOME)), 0);
@@ -510,7 +510,7 @@ async fn waiters_are_served_by_replacement_when_instance_dies() {
         "max is reached"
     );
     let actions = fixture.turn(&NOT_HOME, |state, turn| {
-        state.on_instance_gone(Kind::Process, &instance_id("started-1"), turn)
+        state.on_instance_gone(Kind::Process, &instance_id("started-1"), turn);
     });
     assert_eq!((stopped(&actions).len(), starts(&actions)), (1, 1));
     assert!(

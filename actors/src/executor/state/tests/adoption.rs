@@ -83,7 +83,7 @@ async fn no_instance_starts_before_first_listing() {
     fixture.state.on_listing_ended(Kind::Process);
     let found = vec![found("warm", &record, Generation(4))];
     let adopt = only(fixture.turn(&NOT_HOME, |state, turn| {
-        state.on_listed(Kind::Process, found, &before, turn)
+        state.on_listed(Kind::Process, found, &before, turn);
     }));
     assert!(fixture.turn(&NOT_HOME, State::on_capacity_freed).is_empty());
     fixture.adopt(adopt, true);

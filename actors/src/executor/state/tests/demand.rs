@@ -79,7 +79,7 @@ async fn lost_instance_is_not_started_again_without_a_call() {
     assert!(fixture.sweep(&NOT_HOME).is_empty());
     let id = instance_id("started-1");
     let actions = fixture.turn(&NOT_HOME, |state, turn| {
-        state.on_instance_gone(Kind::Process, &id, turn)
+        state.on_instance_gone(Kind::Process, &id, turn);
     });
     assert_eq!((stopped(&actions).len(), starts(&actions)), (1, 0));
     fixture.finish_stop(&id);

@@ -43,7 +43,7 @@ async fn instance_that_does_not_stop_does_not_block_eviction() {
     fixture.start_instance(&stuck).await.finish(true);
     fixture.start_instance(&idle).await.finish(true);
     let stopping = fixture.turn(&NOT_HOME, |state, turn| {
-        state.on_instance_gone(Kind::Process, &instance_id("started-1"), turn)
+        state.on_instance_gone(Kind::Process, &instance_id("started-1"), turn);
     });
     fixture.wait(&wanted, 1).await;
     assert!(fixture.check_pool(&wanted, &NOT_HOME).is_empty());

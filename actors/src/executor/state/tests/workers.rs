@@ -42,7 +42,7 @@ async fn turns_begin_anew_after_a_copy_has_ended() {
         let now = fixture.now + Duration::from_secs(seconds);
         let placement = SecondInTurn { sees_copy };
         let actions = fixture.turn_at(now, &placement, |state, turn| {
-            state.check_pool(record.key, turn)
+            state.check_pool(record.key, turn);
         });
         assert_eq!(starts(&actions), expected, "after {seconds} s");
     }

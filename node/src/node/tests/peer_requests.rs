@@ -31,7 +31,7 @@ const PARTS: &[(&str, &str)] = &[
     ),
     (
         "$VOLUME",
-        r#"{"space":"s","name":"v","sizeMb":16,"nodeId":"n1","nodeName":"n1","disk":"$KEY","generation":1,"isInitialized":true,"createdAtMs":2}"#,
+        r#"{"space":"shop","name":"v","sizeMb":16,"nodeId":"n1","nodeName":"n1","disk":"$KEY","generation":1,"isInitialized":true,"createdAtMs":2}"#,
     ),
     (
         "$OPERATION",
@@ -39,21 +39,21 @@ const PARTS: &[(&str, &str)] = &[
     ),
     (
         "$FUNCTION",
-        r#"{"space":"s","functionId":"f","type":"http","provider":{"url":"http://example.test/"}}"#,
+        r#"{"space":"shop","functionId":"f","type":"http","provider":{"url":"http://example.test/"}}"#,
     ),
     (
         "$SECRET",
-        r#"{"space":"s","name":"token","version":"1","sealed":"x","createdAtMs":1,"updatedAtMs":2}"#,
+        r#"{"space":"shop","name":"token","version":"1","sealed":"x","createdAtMs":1,"updatedAtMs":2}"#,
     ),
     (
         "$FILTER",
-        r#"{"space":"s","function":"f","since_ms":1,"until_ms":2,"text":null,"invocation":null,"status":null,"limit":3}"#,
+        r#"{"space":"shop","function":"f","since_ms":1,"until_ms":2,"text":null,"invocation":null,"status":null,"limit":3}"#,
     ),
     (
         "$FOUND",
         r#"{"Ok":{"records":[],"is_truncated":false,"is_partial":false,"dropped":0}}"#,
     ),
-    ("$SELECTION", r#"{"space":"s","filter":{"ids":["1"]}}"#),
+    ("$SELECTION", r#"{"space":"shop","filter":{"ids":["1"]}}"#),
     ("$TRACKER", r#"{"clock":1,"alerts":{},"attempts":{}}"#),
     (
         "$COUNTS",
@@ -77,19 +77,19 @@ fn requests_and_responses_keep_their_bytes() {
         WithdrawCall: r#"withdraw-call "call-1""# => "true", "false";
         Standby: r#"standby [{"change":1,"function":$FUNCTION,"secrets":[$SECRET],"replaces":["$KEY"],"share":1.0,"urgency":"StopFirst"}]"#
             => r#"[{"old":1,"ready":0,"has_route":false,"state":"Starting"}]"#;
-        RestartFunction: r#"restart-function {"id":1,"space":"s","function_id":"f","may_stop_first":false}"#
+        RestartFunction: r#"restart-function {"id":1,"space":"shop","function_id":"f","may_stop_first":false}"#
             => r#"{"instances":2,"phase":"Full","has_stopped_first":false,"failure":null}"#;
         ReadDisks: "disks" => r#"{"node_id":"n1","node_name":"n1","labels":{},"available_bytes":{"Ok":1},"disks":[]}"#;
         ExposesSignUp: "exposes-sign-up" => "true";
         ResolveLocalImage: "local-image app:1" => r#"["sha256:$DIGEST"]"#;
-        ReadImageVolumes: r#"image-volumes ["s","app:1","sha256:$DIGEST",true]"# => r#"["/data"]"#, "null";
+        ReadImageVolumes: r#"image-volumes ["shop","app:1","sha256:$DIGEST",true]"# => r#"["/data"]"#, "null";
         FindMissingIsolation: "missing-isolation" => "the firewall", "";
 
-        ReadArchive: r#"{"ReadArchive":{"space":"s","archive":$ARCHIVE,"offset":0,"len":1}}"# => "\0", "";
+        ReadArchive: r#"{"ReadArchive":{"space":"shop","archive":$ARCHIVE,"offset":0,"len":1}}"# => "\0", "";
         ReadBlob: r#"{"ReadBlob":{"space":null,"blob":$BLOB,"offset":0,"len":1}}"# => "\0", "";
-        ReadManifest: r#"{"ReadManifest":{"space":"s","sha256":"$DIGEST"}}"# => "$IMAGE", "";
+        ReadManifest: r#"{"ReadManifest":{"space":"shop","sha256":"$DIGEST"}}"# => "$IMAGE", "";
         CanExportImage: r#"{"CanExportImage":{"sha256":"$DIGEST","architecture":"x86_64"}}"# => "true", "cached", "";
-        CopyArchive: r#"{"CopyArchive":{"space":"s","archive":$ARCHIVE}}"# => "", "the disk is full";
+        CopyArchive: r#"{"CopyArchive":{"space":"shop","archive":$ARCHIVE}}"# => "", "the disk is full";
         CopyImage: r#"{"CopyImage":{"image":$IMAGE}}"# => "", "the disk is full";
         ExportImage: r#"{"ExportImage":{"sha256":"$DIGEST"}}"# => "$IMAGE", "the disk is full";
         ExportCachedImage: r#"{"ExportCachedImage":{"sha256":"$DIGEST"}}"# => "$IMAGE", "the disk is full";
@@ -98,12 +98,12 @@ fn requests_and_responses_keep_their_bytes() {
         RelayAlert: r#"{"alerts.relay":{"version":"1","body":"text"}}"# => r#"{"Ok":null}"#, r#"{"Err":{"NotSent":"no route"}}"#;
 
         ReportVolumes: r#"volume-operations:"Report""#
-            => r#"+{"id":"n1","name":"n1","labels":{},"available_bytes":{"Ok":1},"idle_available_bytes":1,"disks":[],"operations":[["s","v",$OPERATION]],"fetches_images":true,"imports_live_copies":true}"#;
-        StartOperation: r#"volume-operations:{"Start":{"space":"s","name":"v","task":{"Move":{"node":"n2"}}}}"#
+            => r#"+{"id":"n1","name":"n1","labels":{},"available_bytes":{"Ok":1},"idle_available_bytes":1,"disks":[],"operations":[["shop","v",$OPERATION]],"fetches_images":true,"imports_live_copies":true}"#;
+        StartOperation: r#"volume-operations:{"Start":{"space":"shop","name":"v","task":{"Move":{"node":"n2"}}}}"#
             => "+$OPERATION", r#"-{"Conflict":"it is busy"}"#;
-        FindOperation: r#"volume-operations:{"Operation":{"space":"s","id":"n1.1"}}"# => "+$OPERATION", "+null";
-        ListBackups: r#"volume-operations:{"Backups":{"space":"s","name":"v","from":null}}"# => "+[]";
-        FindBackup: r#"volume-operations:{"FindsBackup":{"space":"s","name":"v","snapshot":"1"}}"# => "+true";
+        FindOperation: r#"volume-operations:{"Operation":{"space":"shop","id":"n1.1"}}"# => "+$OPERATION", "+null";
+        ListBackups: r#"volume-operations:{"Backups":{"space":"shop","name":"v","from":null}}"# => "+[]";
+        FindBackup: r#"volume-operations:{"FindsBackup":{"space":"shop","name":"v","snapshot":"1"}}"# => "+true";
         FindPassword: r#"volume-operations:{"Password":{"fingerprint":"1"}}"# => r#"+"key""#, "+null";
         FetchPassword: r#"volume-operations:"FetchPassword""# => "+null";
         FetchImage: r#"volume-operations:{"FetchImage":{"volume":$VOLUME,"operation":"n1.1"}}"# => "+null";
@@ -112,11 +112,11 @@ fn requests_and_responses_keep_their_bytes() {
         ReconcileDisks: r#"volume-operations:"Reconcile""# => "+null";
 
         ReadActivity: r#""Activity""# => r#"{"now":$COUNTS,"functions":[],"dead_letters":1,"store_staleness_seconds":0.5}"#;
-        ReadHistory: r#"{"History":{"scope":{"Function":["s","f"]},"range":"hour"}}"#
+        ReadHistory: r#"{"History":{"scope":{"Function":["shop","f"]},"range":"hour"}}"#
             => r#"{"last_step":1,"steps":{"1":$COUNTS},"failures":[]}"#;
-        ReadEventSteps: r#"{"EventSteps":{"space":"s","id":null}}"#
+        ReadEventSteps: r#"{"EventSteps":{"space":"shop","id":null}}"#
             => r#"[{"atMs":1,"node":"n1","eventId":"1","eventType":"t","state":"queued"}]"#;
-        CountQueued: r#"{"Queued":"s"}"# => r#"{"f":1}"#;
+        CountQueued: r#"{"Queued":"shop"}"# => r#"{"f":1}"#;
         SearchLines: r#"{"Lines":$FILTER}"# => "$FOUND", r#"{"Err":"it is busy"}"#;
         SearchOldestLines: r#"{"OldestLines":$FILTER}"# => "$FOUND";
         SearchCalls: r#"{"Calls":$FILTER}"# => "$FOUND";
@@ -128,8 +128,8 @@ fn requests_and_responses_keep_their_bytes() {
         RunChecks: r#""Findings""# => r#"{"checks":["disk"],"findings":[]}"#;
         Probe: r#""Probe""# => r#"{"now_ms":1,"join_port":null,"etcd_ports":[2379],"lacks_domain_listener":false,"settings":{}}"#;
         ReadWorkloads: r#""Workloads""# => r#"{"is_reliable":true,"functions":[]}"#;
-        ReadSuspects: r#""Suspects""# => r#"{"functions":[["s","f"]],"backlogs":[],"long_runs":[]}"#;
-        ReadResults: r#"{"Results":{"functions":[["s","f"]],"schedules":[]}}"# => r#"{"series":[],"usual_runs":[]}"#;
+        ReadSuspects: r#""Suspects""# => r#"{"functions":[["shop","f"]],"backlogs":[],"long_runs":[]}"#;
+        ReadResults: r#"{"Results":{"functions":[["shop","f"]],"schedules":[]}}"# => r#"{"series":[],"usual_runs":[]}"#;
     };
     let changed = Vec::from_iter(results.iter().filter(|(_, changed)| !changed.is_empty()));
     assert!(changed.is_empty(), "{changed:#?}");

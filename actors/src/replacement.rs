@@ -185,10 +185,11 @@ impl Replacements {
         responses.into_iter()
     }
 
-    /// Whether a peer is known to have an instance of a record, or this node if there is no route.
+    /// Whether a peer has gossiped a record or recently got calls for it. Without a route, whether this node has an instance.
     fn has_instance(&self, route: Option<&PeerRoute>, key: InstanceKey) -> bool {
         match route {
-            Some(route) => (route.slots(key)).is_some_and(|slots| slots.counts().instances > 0),
+            // The counts would miss an instance that started just before the peer's gossip stopped.
+            Some(route) => route.slots(key).is_some(),
             None => (self.pools.load().get(key)).is_some_and(|pool| pool.instances() > 0),
         }
     }

@@ -101,7 +101,9 @@ async fn change_proceeds_without_a_peer_that_does_not_respond() {
 async fn change_starts_here_if_the_peer_with_the_old_instance_stays_unheard() {
     let node = TestNode::start().await;
     let old = node.register("echo", json!({})).await;
-    let peer = member("n2", &[(old, 1, 1)]);
+    // The peer's last gossip is from before its instance became ready.
+    let mut peer = member("n2", &[(old, 0, 0)]);
+    peer.state.hints[0].starting = 1;
     node.peers.script(&peer.id, []);
     node.set_members([peer]).await;
     node.peers.hang_queries();

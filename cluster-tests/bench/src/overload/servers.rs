@@ -1,6 +1,6 @@
 //! The four sides of the comparison. Each has its own instances, so that their loads can run at the same time.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 use std::time::Duration;
@@ -46,6 +46,9 @@ pub(super) const HANGING: Profile = Profile {
 
 const ALL_PROFILES: [Profile; 3] = [PROFILES[0], PROFILES[1], HANGING];
 
+/// The ids of the instances, by their node and function.
+type Instances = BTreeMap<(String, String), Vec<String>>;
+
 /// The size and speed of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Profile {
@@ -69,8 +72,8 @@ pub(super) enum Side {
 pub(super) struct Servers {
     sandbox: Sandbox,
     token: HeaderValue,
-    /// The ids of the instances at the start.
-    instances: Vec<String>,
+    /// The instances at the start.
+    instances: Instances,
     proxies: HashMap<Side, Haproxy>,
 }
 
@@ -139,21 +142,28 @@ impl Servers {
         let sandbox = Box::pin(start_nodes()).await;
         let token = Box::pin(users::create_member(&sandbox, None)).await?;
         let mut proxies = HashMap::new();
-        let mut expected = 0;
+        let mut expected = BTreeMap::new();
         for side in Side::ALL {
             if side.is_hearth() {
                 for profile in ALL_PROFILES {
                     register(&sandbox, side, profile).await?;
-                    expected += INSTANCES as usize;
+                    let function = format!("default/{}", side.function_name(profile));
+                    for index in 0..INSTANCES as usize {
+                        let node = sandbox.node(if profile == HANGING { 0 } else { index });
+                        let key = (node.name().to_owned(), function.clone());
+                        *expected.entry(key).or_insert(0) += 1;
+                    }
                 }
             } else {
                 proxies.insert(side, Haproxy::start(side).await?);
             }
         }
-        let instances = eventually("all instances run", READY_WITHIN, || async {
-            let instances = instance_ids(&sandbox).await?;
-            let count = instances.len();
-            ensure!(count == expected, "{count} instances, expected {expected}");
+        // Instances that began unevenly would move during a load, which adds capacity while both run.
+        let instances = eventually("the instances are spread", READY_WITHIN, || async {
+            let instances = list_instances(&sandbox).await?;
+            let counts = instances.iter().map(|(key, ids)| (key.clone(), ids.len()));
+            let counts: BTreeMap<_, _> = counts.collect();
+            ensure!(counts == expected, "{counts:?}, expected {expected:?}");
             Ok(instances)
         })
         .await;
@@ -195,13 +205,16 @@ impl Servers {
 
     /// Checks that the nodes still run their first instances and no others, which would change the capacity.
     pub(super) async fn check_instances(&self) -> anyhow::Result<()> {
-        let now = instance_ids(&self.sandbox).await?;
-        let kept = now.iter().filter(|id| self.instances.contains(id)).count();
+        let now = list_instances(&self.sandbox).await?;
+        let mut changed = Vec::new();
+        for key in now.keys().chain(self.instances.keys()) {
+            if now.get(key) != self.instances.get(key) && !changed.contains(&key) {
+                changed.push(key);
+            }
+        }
         ensure!(
-            now == self.instances,
-            "the nodes run {} instances, and {kept} of the first {}",
-            now.len(),
-            self.instances.len()
+            changed.is_empty(),
+            "the capacity may have varied, because these instances have changed: {changed:?}"
         );
         Ok(())
     }
@@ -304,12 +317,17 @@ async fn wait_served(endpoint: &Endpoint) {
     }
 }
 
-/// The ids of the instances on all nodes, in order.
-async fn instance_ids(sandbox: &Sandbox) -> anyhow::Result<Vec<String>> {
-    let mut ids = Vec::new();
+/// Asks each node, because only it lists the ids of its instances.
+async fn list_instances(sandbox: &Sandbox) -> anyhow::Result<Instances> {
+    let mut instances = Instances::new();
     for node in sandbox.nodes() {
-        ids.extend(node.instance_ids().await.map_err(|error| anyhow!(error))?);
+        let cluster = node.cluster().await.map_err(|error| anyhow!(error))?;
+        let hints = cluster.nodes.into_iter().flat_map(|status| status.hints);
+        for mut hint in hints.filter(|hint| !hint.instance_ids.is_empty()) {
+            hint.instance_ids.sort();
+            let key = (node.name().to_owned(), hint.function.unwrap_or_default());
+            instances.insert(key, hint.instance_ids);
+        }
     }
-    ids.sort();
-    Ok(ids)
+    Ok(instances)
 }

@@ -27,18 +27,21 @@ async fn overloaded_function_serves_nearly_its_capacity_to_impatient_clients() {
         register_on_each_node(&cluster, &name, concurrency).await;
         let capacity = 3 * concurrency * 1_000 / work_ms;
         let begun = Instant::now();
-        let measured = begun + Duration::from_secs(7)..begun + Duration::from_secs(13);
-        let is_useful = async |number: u32| {
+        let answered_in = async |number: u32| {
             sleep_until(begun + Duration::from_secs(1) * number / (capacity * load)).await;
             let call = call(&cluster, number as usize % 3, &name, work_ms);
-            let outcome = timeout(Duration::from_secs(3), call).await;
-            outcome == Ok(Ok(())) && measured.contains(&Instant::now())
+            timeout(Duration::from_secs(3), call).await.ok()?.unwrap();
+            usize::try_from(begun.elapsed().as_secs()).ok()
         };
-        let calls = FuturesUnordered::from_iter((0..13 * capacity * load).map(&is_useful));
-        let outcomes: Vec<_> = calls.collect().await;
-        let useful = outcomes.into_iter().filter(|is_useful| *is_useful).count();
-        let share = useful as f64 / f64::from(6 * capacity);
-        assert!(share >= share_min, "{case:?}: {share}");
+        let calls = FuturesUnordered::from_iter((0..20 * capacity * load).map(&answered_in));
+        let seconds: Vec<_> = calls.collect().await;
+        let mut per_second = [0; 24];
+        for second in seconds.into_iter().flatten() {
+            per_second[second] += 1;
+        }
+        let useful: u32 = per_second[8..20].iter().sum();
+        let share = f64::from(useful) / f64::from(12 * capacity);
+        assert!(share >= share_min, "{case:?}: {share}, from {per_second:?}");
     }
     cluster.stop().await;
 }

@@ -204,9 +204,8 @@ async fn response_that_ends_with_its_instance_does_not_look_complete() {
     let function = &registered.function;
     let mut body =
         invoker.end_with_instance(response_of(GRACE), function, &invocation, None, &checkout);
-    let pools = invoker.parts.pools.get();
-    let pool = pools.get(registered.key).unwrap().pool().unwrap();
-    assert!(pool.remove(checkout.instance_id()).is_some());
+    node.provider.kill(checkout.instance_id());
+    until("the loss is noticed", checkout.removal_check()).await;
     let failure = body.next().await.unwrap().unwrap_err();
     assert_eq!(failure.effect, Effect::Interrupted);
 }

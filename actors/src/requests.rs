@@ -1,12 +1,15 @@
 //! The requests that the control planes of nodes send each other. `serving.rs` handles them.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use peer_requests::{Body, Kind, PeerRequest, Problem};
-use protocol::{InvocationId, Space};
+use protocol::{InvocationId, NodeId, Space};
+use providers::DiskStatus;
+use serde::{Deserialize, Serialize};
 
 use crate::instances::restart::{RestartReport, RestartRequest};
 use crate::instances::standby::{StandbyReport, StandbyRequest};
-use crate::volumes::DiskReport;
 
 peer_requests::requests! {
     /// Redeems the ticket of a forwarded job that has a slot. The response says whether the job may start.
@@ -25,6 +28,17 @@ peer_requests::requests! {
     ReadImageVolumes(Space, String, String, bool) -> Option<Vec<String>>;
     /// Asks for the isolation that the node's containers lack.
     FindMissingIsolation -> Problem;
+}
+
+/// The disks of one node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct DiskReport {
+    pub node_id: NodeId,
+    pub node_name: String,
+    pub labels: BTreeMap<String, String>,
+    /// The disk space available for new volumes and for restores, or why the node accepts none, for example because it is drained.
+    pub available_bytes: Result<u64, String>,
+    pub disks: Vec<DiskStatus>,
 }
 
 /// Asks for the digests of a local image. The reference is sent as plain text.

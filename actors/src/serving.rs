@@ -14,7 +14,7 @@ use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead};
 use protocol::{FunctionId, Space};
 
-use crate::Control;
+use crate::control::Control;
 use crate::images::Images;
 use crate::invoker::ServerWaker;
 use crate::private_names::Relay;

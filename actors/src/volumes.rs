@@ -17,7 +17,6 @@ use providers::Disks;
 use store::Store;
 
 pub use self::hold::VolumeHold;
-pub use self::report::DiskReport;
 use crate::condition::Condition;
 use crate::instances::Pools;
 

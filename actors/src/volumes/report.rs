@@ -1,27 +1,11 @@
 //! The disk reports that nodes exchange.
 
-use std::collections::BTreeMap;
-
 use catalog::VolumeNode;
 use peer_requests::{Error, Kind};
-use protocol::NodeId;
-use providers::DiskStatus;
-use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::LocalVolumes;
-use crate::requests::ReadDisks;
-
-/// The disks of one node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct DiskReport {
-    pub node_id: NodeId,
-    pub node_name: String,
-    pub labels: BTreeMap<String, String>,
-    /// The disk space available for new volumes and for restores, or why the node accepts none, for example because it is drained.
-    pub available_bytes: Result<u64, String>,
-    pub disks: Vec<DiskStatus>,
-}
+use crate::requests::{DiskReport, ReadDisks};
 
 impl LocalVolumes {
     /// Collects the reports of all live nodes, including this one. A node without a report yields its name.

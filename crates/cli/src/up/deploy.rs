@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 
 use super::{LiveFunction, UpArgs, pin, revision, secrets};
 use crate::api::{Api, ApiResponse, Call, paths};
-use crate::change::PlannedChange;
+use crate::change::{self, PlannedChange};
 use crate::console::Console;
 use crate::execution;
 use crate::failure::{Exit, Failure};
@@ -93,9 +93,15 @@ impl Deployment<'_> {
             },
             is_immediate: self.args.skips_checks(),
         };
-        let response = change
-            .send_with_confirmation(|| self.call(), self.args.yes, console)
-            .await?;
+        let response = if self.before.is_some() {
+            change
+                .send_with_confirmation(|| self.call(), self.args.yes, console)
+                .await?
+        } else {
+            // A new function is registered before its check, so Ctrl-C cannot cancel that.
+            let notice = format!("waiting for {}", change.awaited);
+            change::wait(self.options, self.call().graceful(true), &notice, console).await?
+        };
         if self.check.is_some() && is_from_older_node(self.options, &response).await {
             let message = format!(
                 "nothing was changed, because the node runs an older version of Hearth, which cannot check {id} for this command"

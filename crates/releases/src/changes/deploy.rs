@@ -8,6 +8,7 @@ use catalog::{Error, WrittenRecord};
 use protocol::api::CheckResult;
 use protocol::application::VersionCheck;
 use protocol::event::is_json;
+use protocol::hint::START_FAILED;
 use protocol::invocation::Body;
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Failure, Function, NodeId, Reason, Reply, Workload};
@@ -259,7 +260,9 @@ fn with_output(failed: FailedCheck) -> Failure {
     let output = failed.output.unwrap_or_default();
     let is_quoted = |line: &str| {
         let mut quoted = failure.message.lines();
-        quoted.any(|quoted| quoted.trim_end().ends_with(line.trim()))
+        // The node's own line about a failed start repeats the cause.
+        (line.starts_with(START_FAILED) && failure.message.contains(line))
+            || quoted.any(|quoted| quoted.trim_end().ends_with(line.trim()))
     };
     let new: Vec<_> = output.lines().filter(|line| !is_quoted(line)).collect();
     if !new.is_empty() {
@@ -290,6 +293,17 @@ mod tests {
             let result = invocation_result(&reply).ok();
             assert_eq!(result.as_deref().map(RawValue::get), expected, "{body}");
         }
+    }
+
+    #[test]
+    fn cause_of_a_failed_start_is_not_repeated() {
+        let message = format!("{START_FAILED}exit code 1: b");
+        let code = ErrorCode::StartFailed;
+        let failed = FailedCheck {
+            failure: Failure::new(code, Component::Provider, Effect::Refused, message.clone()),
+            output: Some(format!("b\n{START_FAILED}exit code 1")),
+        };
+        assert_eq!(with_output(failed).message, message);
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod attach;
 pub mod guard;
 mod lambda;
 mod launch;
+mod port;
 mod program;
 mod run;
 
@@ -26,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::launch::Handle;
+use self::port::ReservedPort;
 use crate::callers::{Callers, InstanceToken};
 use crate::secrets::{SecretDir, SecretDirs};
 use crate::watchers::Watchers;
@@ -87,6 +89,8 @@ struct RunningProcess {
     environment: Arc<Environment>,
     /// Keeps a Runtime API open until the process has exited. Runtimes report a crash if it closes first.
     _runtime_api: Option<Arc<dyn Invoke>>,
+    /// Stays reserved after the start, because a command may close its listener and open it again.
+    _port: Option<Arc<ReservedPort>>,
 }
 
 /// What an instance shares with the commands that enter it.

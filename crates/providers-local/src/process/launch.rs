@@ -29,6 +29,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::guard::report::{KILLED, Report, TERMINATE};
+use super::port::ReservedPort;
 use super::{Environment, Process, RunningProcess};
 use crate::callers::InstanceToken;
 use crate::output::{InstanceLog, Pipes, RunningInvocations, Writer, now_us};
@@ -87,8 +88,9 @@ pub(super) async fn start(process: &Process, spec: LaunchSpec) -> Result<Launche
     let until = Instant::from_std(spec.deadline.instant());
     let mut attempt = 1;
     loop {
-        let port = free_port()?;
-        match start_at(process, &spec, port, until).await {
+        let reserved = Arc::new(ReservedPort::new()?);
+        let port = reserved.number();
+        match start_at(process, &spec, &reserved, until).await {
             Err(error) if attempt < PORTS_MAX && was_taken(port, &error) => {
                 tracing::debug!(port, %error, "another program took the port, trying the next one");
                 attempt += 1;
@@ -101,11 +103,13 @@ pub(super) async fn start(process: &Process, spec: LaunchSpec) -> Result<Launche
 async fn start_at(
     process: &Process,
     spec: &LaunchSpec,
-    port: u16,
+    reserved: &Arc<ReservedPort>,
     until: Instant,
 ) -> Result<LaunchedInstance, Error> {
-    let starting =
+    let port = reserved.number();
+    let mut starting =
         StartingInstance::new(process, spec, &[("PORT", port.to_string())], until).await?;
+    starting.port = Some(Arc::clone(reserved));
     let began = Instant::now();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut state = starting.handle.state();
@@ -147,6 +151,7 @@ pub(super) struct StartingInstance {
     pub(super) log: InstanceLog,
     output: JoinHandle<String>,
     environment: Environment,
+    port: Option<Arc<ReservedPort>>,
     phases: Phases,
 }
 
@@ -210,6 +215,7 @@ impl StartingInstance {
                 instance_token,
                 secrets,
             },
+            port: None,
             phases: Phases {
                 start: Some(micros(began)),
                 ..Phases::default()
@@ -268,6 +274,7 @@ impl StartingInstance {
             stop_timeout: (spec.function.stop_timeout()).unwrap_or(process.shared.setup.stop_grace),
             environment: Arc::new(self.environment),
             _runtime_api: broken.is_some().then(|| Arc::clone(&invoke)),
+            _port: self.port,
         };
         let id = self.id;
         let tasks = &process.shared.setup.tasks;
@@ -564,17 +571,6 @@ pub(super) async fn wait(
         return state.clone();
     }
     state.borrow().clone()
-}
-
-/// A port of the loopback interface that is free now; the kernel hands out another one each time.
-fn free_port() -> Result<u16, Error> {
-    let bound =
-        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
-    bound
-        .map(|address| address.port())
-        .map_err(|error| Error::NodeFault {
-            why: format!("choosing a port: {error}"),
-        })
 }
 
 /// Whether another program has the port, or had it for the moment in which the command failed to listen.

@@ -9,6 +9,7 @@ use protocol::application::VersionCheck;
 use reqwest::StatusCode;
 use reqwest::header::{ETAG, HeaderMap, HeaderValue};
 use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::process::Command;
 use tokio::time::Instant;
 
@@ -159,6 +160,7 @@ pub(crate) async fn run(
     }
     check_inputs(options, &manifest, args.process).await?;
     let payload = args.payload.as_deref().map(parse_payload).transpose()?;
+    let (payload, payload_text) = payload.unzip();
     // If the node does not respond or denies access, the command should fail before the build.
     let before = existing(options, &manifest, args.replace).await?;
     let check = match payload {
@@ -188,6 +190,7 @@ pub(crate) async fn run(
         before,
         record: serde_json::from_slice(&record).expect("the manifest made this JSON"),
         check,
+        payload_text,
     };
     let outcome = Box::pin(deployment.run(console)).await;
     let lacks_image = matches!(&outcome, Err(failure) if failure.field() == Some("provider.image"));
@@ -200,10 +203,12 @@ pub(crate) async fn run(
     outcome
 }
 
-fn parse_payload(text: &str) -> Result<Value, Failure> {
-    let payload = invoke::json(text, "the payload")?;
-    serde_json::from_str(payload.get())
-        .map_err(|error| Failure::usage(format!("cannot read the payload: {error}")))
+/// Returns the payload's value and its text.
+fn parse_payload(text: &str) -> Result<(Value, Box<RawValue>), Failure> {
+    let text = invoke::json(text, "the payload")?;
+    let value = serde_json::from_str(text.get())
+        .map_err(|error| Failure::usage(format!("cannot read the payload: {error}")))?;
+    Ok((value, text))
 }
 
 /// Returns the check that the manifest of a single function asks for.

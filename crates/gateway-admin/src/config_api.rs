@@ -290,13 +290,17 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
     expected: &str,
 ) -> Result<T, Error> {
     let (_, body) = read_body(shared, request).await?;
-    let body = decode(body)?;
+    parse_json(&decode(body)?, expected)
+}
+
+/// Parses a decoded body like [`read_json`].
+fn parse_json<T: DeserializeOwned>(body: &[u8], expected: &str) -> Result<T, Error> {
     let refused = |why: &dyn Display| {
         let message = format!("the body cannot be read, expected {expected}: {why}");
         Error::invalid(message)
     };
     let mut unknown = None;
-    let mut deserializer = serde_json::Deserializer::from_slice(&body);
+    let mut deserializer = serde_json::Deserializer::from_slice(body);
     let mut track = serde_path_to_error::Track::new();
     let tracked = serde_path_to_error::Deserializer::new(&mut deserializer, &mut track);
     let parsed = without_unknown(tracked, &mut unknown);
@@ -308,7 +312,7 @@ pub(crate) async fn read_json<T: DeserializeOwned>(
         let is_float = error
             .to_string()
             .starts_with("invalid type: floating point");
-        let value = is_float.then(|| serde_json::from_slice(&body));
+        let value = is_float.then(|| serde_json::from_slice(body));
         let Some(Ok(value)) = value else {
             return Err(error);
         };

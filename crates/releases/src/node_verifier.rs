@@ -126,6 +126,7 @@ pub async fn check_start(service: &ChangeService, function: &Function) -> Result
         function: function.clone(),
         release: None,
         check: VersionCheck::Starts,
+        payload_text: None,
         accepts_any_status: false,
         host: None,
         unstored: None,
@@ -356,7 +357,10 @@ fn check_request(candidate: &Candidate, account: &AwsAccount) -> Invocation {
         ..Invocation::new(candidate.release.clone(), function)
     };
     match &candidate.check {
-        VersionCheck::Invoke(payload) => request.payload = Some(payload.to_string().into()),
+        VersionCheck::Invoke(payload) => {
+            let text = candidate.payload_text.clone();
+            request.payload = Some(text.unwrap_or_else(|| payload.to_string().into()));
+        }
         // This is sent only for a `stdio` program, which a start would run.
         VersionCheck::Starts => {
             request.call = Some(Call {

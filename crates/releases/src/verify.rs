@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use catalog::replacement::Replacement;
 use catalog::{Error, Registry, Rules};
 use futures_util::FutureExt;
@@ -24,6 +25,8 @@ pub struct Candidate {
     pub release: Option<ReleaseId>,
     /// The check to run.
     pub check: VersionCheck,
+    /// The exact text of the check's payload, if it is known.
+    pub payload_text: Option<Bytes>,
     /// Whether any response passes, because the function defines no check.
     pub accepts_any_status: bool,
     /// The host of the function's first domain.
@@ -303,6 +306,7 @@ impl Deploy {
             } else {
                 VersionCheck::Invoke(serde_json::Value::Null)
             },
+            payload_text: None,
             accepts_any_status: true,
             function,
             release: Some(self.release.release_id()),

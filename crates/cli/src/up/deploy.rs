@@ -37,6 +37,8 @@ pub(super) struct Deployment<'a> {
     pub(super) before: Option<LiveFunction>,
     pub(super) record: Value,
     pub(super) check: Option<VersionCheck>,
+    /// The text of `--payload`, which is sent unchanged. The parsed value in `check` has rounded numbers and sorted keys.
+    pub(super) payload_text: Option<Box<RawValue>>,
 }
 
 /// The response to a checked deploy. Unlike `api::FunctionDeployed`, it keeps the fields that this version does not know.
@@ -122,14 +124,21 @@ impl Deployment<'_> {
     fn call(&self) -> Call {
         let space = &self.options.space;
         let id = self.manifest.id();
-        let call = match self.check.clone() {
-            Some(check) => paths::deploy_function(space, id)
+        let call = match (&self.payload_text, self.check.clone()) {
+            (Some(payload), _) => {
+                let record = &self.record;
+                let body = format!(r#"{{"function":{record},"check":{{"invoke":{payload}}}}}"#);
+                paths::deploy_function(space, id)
+                    .post()
+                    .raw_json(body.into_bytes())
+            }
+            (None, Some(check)) => paths::deploy_function(space, id)
                 .post()
                 .json(&DeployFunction {
                     function: self.record.clone(),
                     check,
                 }),
-            None => paths::function(space, id).put().json(&self.record),
+            (None, None) => paths::function(space, id).put().json(&self.record),
         };
         match &self.before {
             Some(before) => call.header("if-match", &before.revision),

@@ -8,6 +8,7 @@ use accounts::Caller;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use gateway_core::{Error, GatewayState, PathParams, Query, warnings};
 use http::{HeaderMap, StatusCode, header};
 use protocol::api::{self, DeployFunction, Errors, FunctionDeployed, Functions};
@@ -15,12 +16,15 @@ use protocol::application::VersionCheck;
 use protocol::{Function, FunctionId, Space};
 use releases::{ChangeMode, FunctionDeploy, FunctionUpdate};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use tokio::time::timeout;
 use utoipa::IntoParams;
 
 use super::filter::MetadataFilter;
 use super::function_check::get_call;
-use super::{JsonLine, etag, no_content_response, read_body, read_json, record_warnings, refused};
+use super::{
+    JsonLine, decode, etag, no_content_response, parse_json, read_body, record_warnings, refused,
+};
 use crate::confirmation::Confirmation;
 use crate::graceful::{self, GracefulOption};
 use crate::ineffective;
@@ -190,7 +194,9 @@ pub(super) async fn deploy(
         }
         tag => tag.is_some(),
     };
-    let sent: DeployFunction = read_json(&shared, request, "a function and its check").await?;
+    let (_, text) = read_body(&shared, request).await?;
+    let text = decode(text)?;
+    let sent: DeployFunction = parse_json(&text, "a function and its check")?;
     if let VersionCheck::Health(path) | VersionCheck::Responds(path) = &sent.check {
         get_call(path.clone())?;
     }
@@ -199,7 +205,8 @@ pub(super) async fn deploy(
     let expected = etag::expected_revision::<Function>(&shared, &space, &id, &fields).await?;
     ineffective::check_function(&shared, &function).await?;
     let update = FunctionUpdate::new(function, expected, confirm);
-    let change = FunctionDeploy::new(update, sent.check, must_be_new);
+    let change =
+        FunctionDeploy::new(update, sent.check, must_be_new).with_payload_text(payload_text(&text));
     let applied = Box::pin(shared.changes.apply(&caller, change, mode)).await?;
     let (written, check) = applied.stored;
     let function = Arc::unwrap_or_clone(written.stored.record);
@@ -216,6 +223,20 @@ pub(super) async fn deploy(
         written.stored.revision,
     );
     Ok(warnings::attach((status, deployed).into_response(), found))
+}
+
+/// Returns the payload of a deploy's check as the client wrote it, or `None` for another kind of check.
+fn payload_text(body: &[u8]) -> Option<Bytes> {
+    #[derive(Deserialize)]
+    struct Deploy {
+        check: Check,
+    }
+    #[derive(Deserialize)]
+    struct Check {
+        invoke: Box<RawValue>,
+    }
+    let deploy: Deploy = serde_json::from_slice(body).ok()?;
+    Some(Bytes::copy_from_slice(deploy.check.invoke.get().as_bytes()))
 }
 
 /// Warns that a change to a function's record does not reach the function's application.

@@ -260,6 +260,24 @@ async fn deploy_stores_a_record_only_if_its_preconditions_and_its_check_hold() {
 }
 
 #[tokio::test]
+async fn deploy_passes_the_payload_of_its_check_on_unchanged() {
+    let sandbox = Sandbox::start();
+    sandbox.node.on_invoke(|_| async { Ok(replied(None, "")) });
+    let payload = r#"{"b":12345678901234567890123,"a":0.10}"#;
+    // The first deploy is checked after it is stored, and the second one before.
+    for (host, status) in [("a", 201), ("b", 200)] {
+        let function =
+            json!({"type": "http", "provider": {"url": format!("http://{host}.example")}});
+        let body = format!(r#"{{"function":{function},"check":{{"invoke":{payload}}}}}"#);
+        let path = format!("{ALL}/f/deploy");
+        let answer = sandbox.admin(Call::post(&path, body)).await;
+        assert_eq!(answer.status, status, "{answer:?}");
+        let request = sandbox.node.requests.lock().pop().unwrap();
+        assert_eq!(request.payload, payload);
+    }
+}
+
+#[tokio::test]
 async fn restart_needs_an_existing_function_or_application() {
     let sandbox = Sandbox::start();
     sandbox.register("f").await;

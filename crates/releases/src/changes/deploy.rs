@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use catalog::replacement::{Replacement, ReplacementError};
 use catalog::{Error, WrittenRecord};
 use protocol::api::CheckResult;
@@ -27,6 +28,7 @@ use crate::{Candidate, can_start_idle};
 pub struct FunctionDeploy {
     update: FunctionUpdate,
     check: VersionCheck,
+    payload_text: Option<Bytes>,
     must_be_new: bool,
     /// Whether the new record's instances differ from the old ones.
     has_new_key: bool,
@@ -50,12 +52,19 @@ impl FunctionDeploy {
         Self {
             update,
             check,
+            payload_text: None,
             must_be_new,
             has_new_key: false,
             began: Instant::now(),
             began_ms: now_ms(),
             result: None,
         }
+    }
+
+    /// Makes the check send this text as its payload. The parsed value has rounded numbers and sorted keys.
+    pub fn with_payload_text(mut self, text: Option<Bytes>) -> Self {
+        self.payload_text = text;
+        self
     }
 
     /// The record, if it can be checked while the old one serves.
@@ -122,7 +131,8 @@ impl Change for FunctionDeploy {
         } else {
             Stage::Stored { is_new: false }
         };
-        let checked = run_check(service, function, &self.check, stage, self.began_ms).await;
+        let text = self.payload_text.clone();
+        let checked = run_check(service, function, &self.check, text, stage, self.began_ms).await;
         let result = checked.map_err(|failed| Error::Application(rejection(failed)))?;
         self.result = Some(result);
         Ok(())
@@ -142,7 +152,9 @@ impl Change for FunctionDeploy {
         } else {
             let function = Arc::clone(&stored.record);
             let stage = Stage::Stored { is_new };
-            let checked = run_check(service, function, &self.check, stage, self.began_ms).await;
+            let text = self.payload_text;
+            let checked =
+                run_check(service, function, &self.check, text, stage, self.began_ms).await;
             checked.unwrap_or_else(|failed| CheckResult {
                 error: Some(with_output(failed).message),
                 ..CheckResult::default()
@@ -163,6 +175,7 @@ async fn run_check(
     service: &ChangeService,
     function: Arc<Function>,
     check: &VersionCheck,
+    payload_text: Option<Bytes>,
     stage: Stage,
     since_ms: u64,
 ) -> Result<CheckResult, FailedCheck> {
@@ -171,7 +184,7 @@ async fn run_check(
         let workflow = WorkflowCheck {
             service: service.clone(),
             function: Arc::clone(&function),
-            payload: payload.to_string().into(),
+            payload: payload_text.unwrap_or_else(|| payload.to_string().into()),
             is_stored: matches!(stage, Stage::Stored { .. }),
             keeps_running: matches!(stage, Stage::Stored { is_new: true }),
         };
@@ -193,6 +206,7 @@ async fn run_check(
         function: Function::clone(&function),
         release: None,
         check: check.clone(),
+        payload_text,
         accepts_any_status: false,
         host: None,
         unstored: match stage {

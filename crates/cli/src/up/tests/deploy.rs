@@ -34,6 +34,17 @@ fn existing_function_is_checked_and_replaced_in_one_request() {
 }
 
 #[test]
+fn payload_is_sent_as_it_was_typed() {
+    let payload = "[12345678901234567890123,0.10]";
+    let work = Work::new(SHORT);
+    let server = Server::new(&[EXISTING, DEPLOYED]);
+    let outcome = work.run(&server, "up", &format!("--process --payload {payload}"));
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    let requests = server.requests();
+    assert!(requests[1].body.contains(payload), "{}", requests[1].body);
+}
+
+#[test]
 fn update_that_needs_a_confirmation_is_sent_again_only_with_yes() {
     let question: Response = (
         "409 Conflict",

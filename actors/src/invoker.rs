@@ -36,6 +36,7 @@ mod job_tracker;
 mod nested;
 mod one_off;
 mod open_pool;
+mod paused_peers;
 mod remote;
 mod request_stream;
 mod run;
@@ -372,10 +373,17 @@ impl Invoker {
         attempt: &mut Attempt,
     ) -> AttemptOutcome {
         if Workload::of(&registered.function).is_pinned() {
-            Box::pin(self.route_to_volumes(registered, invocation, attempt)).await
-        } else {
-            self.route_by_load(registered, invocation, attempt).await
+            return Box::pin(self.route_to_volumes(registered, invocation, attempt)).await;
         }
+        // A peer that has not noticed a pause keeps handing the call back, until it may no longer leave that peer's queue.
+        if attempt.returns.has_returned() {
+            Box::pin(self.wait_for_paused_peer(registered, invocation, attempt)).await;
+        }
+        let failure = match self.route_by_load(registered, invocation, attempt).await {
+            AttemptOutcome::Failed(failure) if failure.code == ErrorCode::StartFailed => failure,
+            outcome => return outcome,
+        };
+        Box::pin(self.return_to_warm_peer(failure, registered, invocation, attempt)).await
     }
 
     async fn route_by_load(

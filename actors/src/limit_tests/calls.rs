@@ -181,3 +181,67 @@ async fn parent_is_remembered_with_32_children_for_eight_days() {
     sleep(seconds(2 * 86_400)).await;
     assert_eq!(calls.children(&space, &parent), children[..1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_whose_start_fails_waits_six_seconds_for_a_paused_peer_with_an_instance() {
+    for (pause, is_served) in [(3_u64, true), (8, false)] {
+        let node = TestNode::start().await;
+        let key = node.register("echo", json!({})).await;
+        let peer = member("n2", &[(key, 1, 1)]);
+        node.peers.script(&peer.id, [Step::reply("peer")]);
+        node.set_members([peer.clone()]).await;
+        let mut paused = peer.clone();
+        paused.is_alive = false;
+        node.set_members([paused]).await;
+        node.provider.fail_next_start(providers::Error::NotReady {
+            why: "exit code 1".into(),
+            cause: "exit code 1".into(),
+        });
+
+        let begun = Instant::now();
+        let timed_call = async {
+            let outcome = call(&node, "echo").await;
+            assert_took(begun, seconds(pause.min(6)));
+            outcome.map(drop).map_err(|failure| failure.code)
+        };
+        let comeback = async {
+            sleep(seconds(pause)).await;
+            node.set_members([peer]).await;
+        };
+        let (outcome, ()) = tokio::join!(timed_call, comeback);
+
+        let expected = is_served.then_some(()).ok_or(ErrorCode::StartFailed);
+        assert_eq!(outcome, expected, "{pause} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_that_was_handed_back_waits_for_a_paused_peer_instead_of_queueing_again() {
+    let node = TestNode::start().await;
+    node.provider.delay_starts(seconds(20));
+    let key = node.register("echo", json!({})).await;
+    let warm_peer = member("n2", &[(key, 1, 1)]);
+    let mut starting = member("n3", &[(key, 0, 0)]);
+    starting.state.hints[0].starting = 1;
+    let code = ErrorCode::FunctionBusy;
+    let returned = Failure::new(code, Component::Function, Effect::Refused, "moved")
+        .with_reason(protocol::Reason::SlotFreeElsewhere);
+    node.peers.script(&warm_peer.id, [Step::reply("peer")]);
+    node.peers.script(&starting.id, [Step::fail(returned)]);
+    node.set_members([warm_peer.clone(), starting.clone()])
+        .await;
+    let mut paused = warm_peer.clone();
+    paused.is_alive = false;
+    node.set_members([paused, starting.clone()]).await;
+
+    let begun = Instant::now();
+    let comeback = async {
+        sleep(seconds(3)).await;
+        node.set_members([warm_peer, starting]).await;
+    };
+    let (outcome, ()) = tokio::join!(call(&node, "echo"), comeback);
+
+    assert_eq!(&*outcome.unwrap().node, "n2");
+    assert_took(begun, seconds(3));
+    assert_eq!(node.provider.counts().starts, 0);
+}

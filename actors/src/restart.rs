@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use catalog::Reader;
 use futures_util::future::join_all;
 use peer_requests::{Error, PeerRequest, Peers, Rejection};
 use protocol::time::duration_ms;
@@ -13,6 +14,7 @@ use crate::actor_table::ActorTable;
 use crate::executor;
 use crate::instances::restart::{Phase, RestartReport, RestartRequest};
 use crate::requests::RestartFunction;
+use crate::router::RouteTable;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -27,6 +29,7 @@ const STALLED_MAX: Duration = Duration::from_mins(15);
 pub struct Restarts {
     pub(crate) node_name: Arc<str>,
     pub(crate) peers: Peers,
+    pub(crate) routes: Reader<RouteTable>,
     pub(crate) actor_table: ActorTable,
 }
 
@@ -50,7 +53,7 @@ pub enum Outcome {
     },
     /// The node is full, and kept its instances because the restart failed on another node.
     Skipped,
-    /// Gossip reports the node as dead, so it was not asked.
+    /// The node has left, or has been dead for longer than a pause, so it was not asked.
     Down,
     /// The node did not respond, or runs an earlier version. The text names it.
     Unheard(String),
@@ -78,8 +81,9 @@ impl Restarts {
         let id = rand::random();
         let mut nodes = vec![NodeProgress::new(None, self.node_name.to_string())];
         for peer in self.peers.nodes() {
+            let is_down = !peer.is_alive && !self.may_be_paused(&peer.id);
             nodes.push(NodeProgress {
-                outcome: (!peer.is_alive).then_some(Outcome::Down),
+                outcome: is_down.then_some(Outcome::Down),
                 ..NodeProgress::new(Some(peer.id), peer.name)
             });
         }
@@ -115,6 +119,15 @@ impl Restarts {
         let timeout_ms = duration_ms(RestartFunction::KIND.timeout());
         ractor::call_t!(executor, executor::Message::Restart, timeout_ms, request)
             .map_err(|_| "the executor did not respond".to_owned())
+    }
+
+    /// Whether a node that gossip reports as dead may still run instances.
+    fn may_be_paused(&self, id: &NodeId) -> bool {
+        let routes = self.routes.load();
+        let mut paused = routes.possibly_paused(Instant::now());
+        // The route table learns of a death slightly later than the list of members.
+        let is_listed = (routes.peers.get(id)).is_some_and(|route| !route.state.is_draining);
+        is_listed || paused.any(|route| route.peer.id == *id)
     }
 
     async fn poll(&self, node: &mut NodeProgress, request: RestartRequest) {

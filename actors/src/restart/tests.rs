@@ -126,6 +126,33 @@ async fn every_node_has_a_result_also_if_it_is_dead_old_or_silent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_that_has_just_died_is_awaited_because_it_may_be_paused() {
+    let node = TestNode::start().await;
+    node.register("echo", json!({})).await;
+    let mut peer = member("n2", &[]);
+    node.peers.script(&peer.id, []);
+    node.set_members([peer.clone()]).await;
+    peer.is_alive = false;
+    node.set_members([peer]).await;
+    node.peers.hang_queries();
+    let comeback = async {
+        sleep(Duration::from_secs(3)).await;
+        let done = RestartReport {
+            instances: 1,
+            ..report(Phase::Done)
+        };
+        node.peers
+            .answer_queries(serde_json::to_vec(&done).unwrap());
+    };
+
+    let (outcomes, ()) = tokio::join!(restart(&node), comeback);
+    assert_eq!(outcomes, [restarted(0), restarted(1)]);
+
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(restart(&node).await, [restarted(0), Outcome::Down]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn full_nodes_go_last_one_at_a_time_and_not_after_a_failure() {
     let mut nodes = ["a", "b", "c"].map(|name| NodeProgress::new(None, name.to_owned()));
     let now = Instant::now();

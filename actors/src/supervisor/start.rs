@@ -374,6 +374,7 @@ impl Startup {
             restarts: Restarts {
                 node_name: Arc::clone(&self.node_name),
                 peers: self.peers.clone(),
+                routes: routes.reader(),
                 actor_table: self.actor_table.clone(),
             },
             node_name: self.node_name,

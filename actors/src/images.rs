@@ -17,15 +17,18 @@ use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt};
 use peer_requests::{PeerRequest, Peers, Problem, Rejection};
 use protocol::image::ImagePull;
 use protocol::package::Digest;
-use protocol::{Component, Deadline, Effect, ErrorCode, Failure};
+use protocol::{Component, Deadline, Effect, ErrorCode, Failure, NodeId};
 use tokio::time::Instant;
 
 use self::base_digests::BaseDigests;
 use self::runtime::Runtime;
 use crate::instances::{Kind, Launchers};
-use crate::requests::{FindMissingIsolation, ReadImageVolumes, ResolveLocalImage};
-use crate::router::RouteTable;
+use crate::requests::{FindMissingIsolation, ReadDisks, ReadImageVolumes, ResolveLocalImage};
+use crate::router::{PeerRoute, RouteTable};
 use crate::volumes::LocalVolumes;
+
+/// How long a check waits for a node that has just been declared dead. If it stays silent, it is not merely paused.
+const PAUSED_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Resolves image references: with this node's images, then with those of live peers, then with the registry. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -70,6 +73,14 @@ impl Images {
             runtime: None,
             own_capacity: None,
         }
+    }
+
+    /// The wanted ones among the peers that died so recently that they may only be paused.
+    fn possibly_paused(&self, is_wanted: impl Fn(&PeerRoute) -> bool) -> Vec<NodeId> {
+        let routes = self.routes.load();
+        let paused = routes.possibly_paused(Instant::now());
+        let wanted = paused.filter(|route| is_wanted(route));
+        wanted.map(|route| route.peer.id.clone()).collect()
     }
 
     /// Sets this node's capacity. The peers' capacity comes from gossip.
@@ -340,7 +351,21 @@ impl Capabilities for Images {
     }
 
     async fn volume_nodes(&self) -> Vec<Result<catalog::VolumeNode, String>> {
-        self.volumes.reports().await
+        let mut reports = self.volumes.reports().await;
+        let paused = self.possibly_paused(|route| {
+            !reports.iter().any(|report| match report {
+                Ok(node) => node.name == route.peer.name,
+                Err(name) => *name == route.peer.name,
+            })
+        });
+        let peers = self.peers.within(PAUSED_NODE_TIMEOUT);
+        let mut responses = peers.ask_each(paused, &ReadDisks);
+        while let Some((_, response)) = responses.next().await {
+            if let Ok(report) = response {
+                reports.push(Ok(report.into()));
+            }
+        }
+        reports
     }
 
     fn node_capacities(&self) -> Vec<NodeCapacity> {
@@ -382,6 +407,14 @@ impl Capabilities for Images {
                         "node {name} did not confirm that it isolates containers"
                     ));
                 }
+            }
+        }
+        let paused = self.possibly_paused(|route| route.state.has_engine);
+        let peers = self.peers.within(PAUSED_NODE_TIMEOUT);
+        let mut responses = peers.ask_each(paused, &FindMissingIsolation);
+        while let Some((id, response)) = responses.next().await {
+            if let Ok(Problem(Some(missing))) = response {
+                return Some(format!("node {} lacks {missing}", peers.name_of(&id)));
             }
         }
         None

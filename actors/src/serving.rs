@@ -150,6 +150,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn node_that_has_just_died_counts_in_checks_if_it_still_responds() {
+        let node = node_with_peers().await;
+        let mut paused = member("n2", &[]);
+        paused.is_alive = false;
+        node.set_members([paused]).await;
+        let images = &node.running.serving.images;
+
+        node.peers.answer_queries("the firewall");
+        let gap = images.missing_isolation().await;
+        assert_eq!(gap.unwrap(), "node n2 lacks the firewall");
+        node.peers.answer_queries(
+            r#"{"node_id":"n2","node_name":"n2","labels":{},"available_bytes":{"Ok":1},"disks":[]}"#,
+        );
+        assert_eq!(images.volume_nodes().await.len(), 2);
+
+        node.peers.hang_queries();
+        assert_eq!(images.volume_nodes().await.len(), 1);
+        assert_eq!(images.missing_isolation().await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn live_node_that_does_not_report_its_disks_is_named() {
         let node = node_with_peers().await;
         node.peers.hang_queries();

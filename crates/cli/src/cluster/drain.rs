@@ -17,6 +17,9 @@ use crate::volume;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long a node may be reported as dead. Gossip does that after a pause of about a second.
+const DEAD_MAX: Duration = Duration::from_secs(10);
+
 pub(super) const AFTER_HELP: &str = "The node and its etcd member keep running. Other nodes take over its instances, schedules and SQS mappings, \
  and replicate its code. The node fails its readiness check and forwards any calls that still arrive. It stays \
  drained, even across restarts, until you run `hearth cluster undrain`. Functions with a volume on the node are \
@@ -143,7 +146,7 @@ pub(super) async fn is_drained(api: &Api, name: &str) -> Result<bool, Failure> {
 /// Marks a node as drained, and waits until its work and code have moved to other nodes. Prints progress to stderr.
 ///
 /// # Errors
-/// When the drain is rejected, the node is dead, or it is not empty within `wait`. In the last two cases it stays
+/// When the drain is rejected, the node stays dead, or it is not empty within `wait`. In the last two cases it stays
 /// marked.
 pub(crate) async fn drain_and_wait(
     api: &Api,
@@ -162,10 +165,20 @@ pub(crate) async fn drain_and_wait(
     }
     let until = Instant::now() + wait;
     let mut shown = String::new();
+    let mut alive_at = Instant::now();
     loop {
         let cluster = api.fetch(paths::cluster().get()).await?;
-        let Some(work) = waiting_for(&cluster, &requested)? else {
-            return Ok(requested);
+        let work = match waiting_for(&cluster, &requested) {
+            Ok(None) => return Ok(requested),
+            Ok(Some(work)) => {
+                alive_at = Instant::now();
+                work
+            }
+            Err(dead) if Instant::now() >= until.min(alive_at + DEAD_MAX) => return Err(dead),
+            Err(_) => {
+                sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
+                continue;
+            }
         };
         if Instant::now() >= until {
             let wait = protocol::time::format_duration(wait);
@@ -230,6 +243,21 @@ mod tests {
         let requests = server.requests();
         assert_eq!(requests[0].line, "PUT /v1/cluster/nodes/n2/drain");
         assert_eq!(requests.len(), 3);
+    }
+
+    #[test]
+    fn drain_outlasts_a_pause_of_the_node() {
+        let dead = cluster("dead", &Value::Null);
+        let empty = cluster("drained", &json!({"revision": 9}));
+        let server = Server::new(&[
+            ("200 OK", &[], MARKED),
+            ("200 OK", &[], &dead),
+            ("200 OK", &[], &empty),
+        ]);
+        check_ok(
+            &server.run("cluster drain n2"),
+            "node n2 is drained; its machine may be switched off\n",
+        );
     }
 
     #[test]

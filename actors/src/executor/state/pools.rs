@@ -169,6 +169,7 @@ impl PoolTable {
 
     /// Passes the demand of running pools on to the newly `opened` pools of the same functions. A version inherits from itself
     /// or an earlier version. The unversioned record never inherits from a version, because that version keeps its callers.
+    /// The unversioned record keeps its callers too, unless a release published the version.
     pub(super) fn inherit_demand(&mut self, opened: &[InstanceKey]) {
         if opened.is_empty() {
             return;
@@ -190,8 +191,12 @@ impl PoolTable {
         // A changed secret opens a pool for every version, and those that ran come first.
         opened.sort_by_key(|(_, own)| !running.contains_key(own));
         for (key, (name, version)) in opened {
+            let entry = self.entries.get(&key);
+            let is_released = entry.is_some_and(|entry| entry.registered().release.is_some());
+            let replaces_unversioned = version.is_none() || is_released;
             let mut earlier = running.range((name.clone(), None)..=(name, version));
             let nearest = earlier.next_back().map(|(nearest, _)| nearest.clone());
+            let nearest = nearest.filter(|(_, old)| old.is_some() || replaces_unversioned);
             if let Some((demand, needed)) = nearest.and_then(|nearest| running.remove(&nearest))
                 && let Some(entry) = self.entries.get_mut(&key)
             {

@@ -130,6 +130,20 @@ async fn instances_of_a_version_start_the_next_version_but_not_the_current_recor
 }
 
 #[tokio::test(start_paused = true)]
+async fn publishing_a_version_starts_nothing_while_calls_use_the_current_record() {
+    let current = function(json!({}));
+    let version = function(json!({"version": 1}));
+    let mut fixture = StateFixture::new(&[&current]);
+    fixture.start_instance(&current).await.finish(true);
+
+    let pools = &mut fixture.state.inventory.pools;
+    assert!(pools.set_record(&version, &fixture.state.dependencies));
+    pools.inherit_demand(&[version.key]);
+
+    assert!(!pools[version.key].demand().wants_replacement());
+}
+
+#[tokio::test(start_paused = true)]
 async fn change_of_all_versions_restarts_only_the_one_that_ran() {
     let version = |number: u32, memory_mb: u32| {
         function(json!({"version": number, "limits": {"memoryMb": memory_mb}}))

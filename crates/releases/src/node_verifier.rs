@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use catalog::replacement::Replacement;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use protocol::application::{ReleaseId, VersionCheck};
 use protocol::event::AwsAccount;
 use protocol::invocation::{AnswerRule, Body, Call, Outcome};
@@ -38,6 +39,8 @@ pub(crate) struct NodeVerifier {
     service: ChangeService,
     mode: ChangeMode,
     starts: Semaphore,
+    /// What the user should know about the starts of checks.
+    notes: Mutex<Vec<String>>,
 }
 
 /// Why a check failed.
@@ -103,6 +106,10 @@ impl Verifier for NodeVerifier {
     fn standby_node(&self) -> Option<&dyn Node> {
         (self.mode != ChangeMode::Immediate).then_some(&*self.service.node)
     }
+
+    fn take_notes(&self) -> Vec<String> {
+        std::mem::take(&mut *self.notes.lock())
+    }
 }
 
 impl From<Failure> for FailedCheck {
@@ -142,6 +149,7 @@ impl NodeVerifier {
             service: service.clone(),
             mode,
             starts: Semaphore::new(STARTS_MAX),
+            notes: Mutex::default(),
         }
     }
 
@@ -252,7 +260,8 @@ impl NodeVerifier {
             };
             drop(registry);
             let started = node.start_standby(vec![replacement]).await;
-            started.map_err(|error| error.failure)?;
+            let notes = started.map_err(|error| error.failure)?.notes;
+            self.notes.lock().extend(notes);
         }
         Ok(Response::default())
     }

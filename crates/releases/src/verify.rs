@@ -63,6 +63,11 @@ pub trait Verifier: Sync + 'static {
     fn standby_node(&self) -> Option<&dyn Node> {
         None
     }
+
+    /// Removes the notes for the user that the checks have left.
+    fn take_notes(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 impl From<Error> for Rejection {
@@ -130,6 +135,7 @@ impl Deploy {
             self.lease.edit(self.lease.name.as_str(), begin).await?;
             self.check_all(verifier, "starting", &workers).await?;
         }
+        add_notes(&mut release, verifier.take_notes());
         Ok(release)
     }
 
@@ -150,10 +156,7 @@ impl Deploy {
                 });
             }
         };
-        if !notes.is_empty() {
-            let lines: Vec<_> = release.output.take().into_iter().chain(notes).collect();
-            release.output = Some(lines.join("\n"));
-        }
+        add_notes(release, notes);
         Ok(())
     }
 
@@ -324,6 +327,17 @@ fn replacements(registry: &Registry, release: &Release) -> Vec<Replacement> {
         Some(Replacement::new(Arc::clone(&new.function), [old.key]))
     });
     replacements.collect()
+}
+
+/// Appends the notes that the release's output does not have yet.
+fn add_notes(release: &mut Release, notes: Vec<String>) {
+    for note in notes {
+        release.output = Some(match release.output.take() {
+            Some(output) if output.contains(&note) => output,
+            Some(output) => format!("{output}\n{note}"),
+            None => note,
+        });
+    }
 }
 
 /// The functions that a release calls to check them. Workers are only started.

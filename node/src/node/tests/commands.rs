@@ -303,6 +303,22 @@ async fn deploy_and_restart_take_one_start_and_a_broken_version_changes_nothing(
 }
 
 #[tokio::test]
+async fn restart_of_an_application_replaces_the_instance_of_its_live_version() {
+    let node = Fixture::start().await;
+    let instances = &node.cluster.instances;
+    instances.track("web");
+    let manifest = format!("{SHOP}payload = 1\nenv = {{ BUILD = 'v1', {START_MS} = '1' }}");
+    node.succeed(&node.up(&manifest, "")).await;
+    let started = instances.started();
+
+    let restarted = node.run(&node.direct, "restart --app shop").await;
+
+    assert_eq!(restarted.code, 0, "{}", restarted.err);
+    assert!(restarted.out.contains("1 instance"), "{}", restarted.out);
+    assert_eq!(instances.started(), started + 1);
+}
+
+#[tokio::test]
 async fn failed_release_records_its_field() {
     let node = Fixture::start().await;
     let broken = format!("{SHOP}payload = 1\nenv.BUILD = '{BROKEN_BUILD}'");

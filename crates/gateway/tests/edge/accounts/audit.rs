@@ -83,6 +83,34 @@ async fn changes_of_all_apis_are_recorded_without_bodies() {
 }
 
 #[tokio::test]
+async fn restart_is_recorded_and_forbidden_to_viewers() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let config = scene.sandbox.addresses.config;
+    let member = scene.member.1.token.expose();
+    let viewer = scene.stranger.1.token.expose();
+    let viewers = format!("/v1/spaces/team/viewers/{}", scene.stranger.0.id);
+    check(config, Call::new("PUT", &viewers), OPERATOR, 200, "viewer").await;
+    let record =
+        json!({"functionId": "f", "type": "http", "provider": {"url": "http://a.example"}});
+    let create = Call::post("/v1/spaces/team/functions", record.to_string());
+    check(config, create, member, 201, "function").await;
+
+    let function = "/v1/spaces/team/functions/f/restart";
+    let application = "/v1/spaces/team/applications/shop/restart";
+    for (path, token, status) in [
+        (function, viewer, 403),
+        (application, viewer, 403),
+        (function, member, 200),
+    ] {
+        check(config, Call::new("POST", path), token, status, path).await;
+        let page = check(config, Call::get("/v1/audit"), OPERATOR, 200, "all").await;
+        let last = lines(&page.json()).pop().unwrap();
+        let expected = format!("session {status} POST {path} ");
+        assert!(last.starts_with(&expected), "{last}");
+    }
+}
+
+#[tokio::test]
 async fn entries_name_the_user_the_change_and_the_outcome() {
     let scene = Scene::start(AuthMode::Required).await;
     let ports = scene.sandbox.addresses;

@@ -319,8 +319,7 @@ impl<T> WaitQueue<T> {
         entries.map(|entry| entry.item).collect()
     }
 
-    /// Whether the newest call goes first.
-    pub(crate) fn is_overloaded(&self, now: Instant) -> bool {
+    fn is_overloaded(&self, now: Instant) -> bool {
         self.overloaded_until.is_some_and(|until| now < until)
     }
 

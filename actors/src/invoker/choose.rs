@@ -166,8 +166,6 @@ impl Invoker {
                 .pool()
                 .is_some_and(|pool| pool.stats().are_calls_long()),
             is_gossip_slow: routes.is_gossip_slow(),
-            is_newest_first: detail == Detail::All
-                && pool.pool().is_some_and(|pool| pool.is_overloaded()),
             declines: attempt.declined_by.len(),
             dice: rand::random(),
         };

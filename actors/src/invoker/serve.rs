@@ -285,7 +285,6 @@ impl Invoker {
             needs: site_reader.needs(&registered.function),
             is_hop_cheap: false,
             is_gossip_slow: false,
-            is_newest_first: false,
             declines: 0,
             dice: 0,
         };

@@ -42,8 +42,6 @@ pub struct PickRequest {
     pub is_hop_cheap: bool,
     /// The cluster is so large that gossip is slow, and all nodes would send their calls to one that was idle a while ago.
     pub is_gossip_slow: bool,
-    /// Whether this node's queue for the function is losing calls, and therefore serves the newest first.
-    pub is_newest_first: bool,
     /// How many overloaded peers have declined the call.
     pub declines: usize,
     /// A random number, which selects among the peers.
@@ -312,29 +310,11 @@ impl<'a> Nodes<'a> {
             let site = &self.sites[*at];
             site.instances > 0 || (site.can_run && self.claimed(*at) > 0)
         };
-        if self.request.is_newest_first {
-            let usual = self.open().filter(|at| serves(at) && !is_last_resort(at));
-            if let Some(at) = self.draw_by_slots(&Vec::from_iter(usual)) {
-                return Some(self.choice(at, Choice::Wait));
-            }
-        }
         let best = self.open().filter(serves).min_by(|first, second| {
             (is_last_resort(first).cmp(&is_last_resort(second)))
                 .then(cost(first).total_cmp(&cost(second)))
         });
         best.map(|at| self.choice(at, Choice::Wait))
-    }
-
-    /// Draws one of the nodes, in proportion to their slots. Under overload, each node needs a steady supply of new calls. The
-    /// length of its queue does not matter, and skipping it for a while would leave it only calls that are about to be lost.
-    fn draw_by_slots(&self, nodes: &[usize]) -> Option<usize> {
-        let slots = |at: &usize| u64::from(self.slots(*at));
-        let drawn = u64::from(self.request.dice).checked_rem(nodes.iter().map(slots).sum())?;
-        let mut sum = 0;
-        nodes.iter().copied().find(|at| {
-            sum += slots(at);
-            drawn < sum
-        })
     }
 
     fn shed_reason(&self) -> ShedReason {

@@ -38,7 +38,6 @@ fn request(needs: Needs) -> PickRequest {
         needs,
         is_hop_cheap: false,
         is_gossip_slow: false,
-        is_newest_first: false,
         declines: 0,
         dice: 7,
     }
@@ -240,25 +239,6 @@ fn slow_call_goes_to_the_shortest_queue_without_a_margin() {
         pick(&local, &peers, &long),
         Choice::ColdAt(peers[0].id.clone())
     );
-}
-
-#[test]
-fn overload_spreads_calls_by_slots_whatever_the_queues() {
-    let mut sites = idle(&[1.0, 1.0]);
-    for (site, counts) in sites.iter_mut().zip([(1, 5), (3, 900)]) {
-        (site.instances, site.busy) = counts;
-    }
-    let (local, peers) = seen_from(0, &sites);
-    let stays = |dice: &u32| {
-        let request = PickRequest {
-            is_newest_first: true,
-            dice: *dice,
-            ..request(Needs { max: 4, ..NEEDS })
-        };
-        pick(&local, &peers, &request) == Choice::Wait
-    };
-    let share = (0..400).filter(stays).count();
-    assert!((100..=160).contains(&share), "{share}");
 }
 
 #[test]

@@ -102,11 +102,6 @@ impl Pool {
         shared.max(isolated)
     }
 
-    /// Whether the queue is losing calls, and therefore serves the newest first.
-    pub(crate) fn is_overloaded(&self) -> bool {
-        self.slots.lock().waiters.is_overloaded(Instant::now())
-    }
-
     /// The limit that keeps further calls from waiting, if any does.
     pub(crate) fn reached_limit(&self) -> Option<WaitLimit> {
         let slots = self.slots.lock();

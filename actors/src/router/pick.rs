@@ -163,7 +163,7 @@ struct Nodes<'a> {
     request: &'a PickRequest,
     needs: &'a Needs,
     sites: Vec<Site>,
-    /// Each node's share of `scaling.max`.
+    /// Each node's share of `scaling.max`, as far as the instances on the other nodes leave room for it.
     quotas: Vec<u32>,
 }
 
@@ -172,8 +172,15 @@ impl<'a> Nodes<'a> {
         let needs = &request.needs;
         let sites = std::iter::once(local.site).chain(peers.iter().map(|peer| peer.site));
         let sites: Vec<_> = sites.collect();
+        let staying = sites.iter().filter(|site| !site.is_leaving);
+        let total = staying.map(Site::present).fold(0, u32::saturating_add);
+        let room = needs.max.saturating_sub(total);
+        let mut quotas = shares(needs.max, &sites, needs);
+        for (quota, site) in quotas.iter_mut().zip(&sites) {
+            *quota = site.present().saturating_add(room).min(*quota);
+        }
         Self {
-            quotas: shares(needs.max, &sites, needs),
+            quotas,
             local,
             peers,
             request,

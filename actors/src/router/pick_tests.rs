@@ -242,6 +242,22 @@ fn slow_call_goes_to_the_shortest_queue_without_a_margin() {
 }
 
 #[test]
+fn calls_do_not_queue_for_instances_that_max_forbids() {
+    // The home's share is all three instances, but two of them run on the other nodes.
+    let mut sites = idle(&[4.0; 3]);
+    for site in &mut sites {
+        (site.instances, site.busy) = (1, 16);
+    }
+    let needs = Needs {
+        max: 3,
+        concurrency: 16,
+        ..NEEDS
+    };
+    let calls = burst(sites, needs, 48);
+    assert!(calls.iter().all(|count| *count >= 28), "{calls:?}");
+}
+
+#[test]
 fn starts_go_to_as_many_nodes_as_have_instances_when_gossip_is_slow() {
     let chosen = |full: usize, is_gossip_slow| {
         let mut sites = idle(&[1.0; 12]);

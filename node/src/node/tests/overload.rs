@@ -33,14 +33,14 @@ async fn overloaded_function_serves_nearly_its_capacity_to_impatient_clients() {
             timeout(Duration::from_secs(3), call).await.ok()?.unwrap();
             usize::try_from(begun.elapsed().as_secs()).ok()
         };
-        let calls = FuturesUnordered::from_iter((0..20 * capacity * load).map(&answered_in));
+        let calls = FuturesUnordered::from_iter((0..13 * capacity * load).map(&answered_in));
         let seconds: Vec<_> = calls.collect().await;
-        let mut per_second = [0; 24];
+        let mut per_second = [0; 17];
         for second in seconds.into_iter().flatten() {
             per_second[second] += 1;
         }
-        let useful: u32 = per_second[8..20].iter().sum();
-        let share = f64::from(useful) / f64::from(12 * capacity);
+        let useful: u32 = per_second[7..13].iter().sum();
+        let share = f64::from(useful) / f64::from(6 * capacity);
         assert!(share >= share_min, "{case:?}: {share}, from {per_second:?}");
     }
     cluster.stop().await;

@@ -289,8 +289,8 @@ impl Pool {
         self.grant(&mut slots, start_phases.as_ref());
     }
 
-    /// Grants free slots to waiting invocations. Sweeps call this, because slots held for an earlier generation expire
-    /// without an event.
+    /// Grants free slots to waiting invocations. Timers call this, because slots that are kept for an earlier generation
+    /// or for newer calls become available without an event.
     pub(crate) fn grant_waiters(self: &Arc<Self>) {
         let mut slots = self.slots.lock();
         let now = Instant::now();

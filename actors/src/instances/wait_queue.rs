@@ -4,6 +4,8 @@
 //! - Calls are served in order, which is best as long as none is lost.
 //! - A call is lost if its client leaves, or its deadline passes. If that happens while a long queue stands, the oldest
 //!   calls will be lost too, and the newest call goes first.
+//! - If several calls are lost while they run, those that have waited as long would only waste a slot. For a few seconds,
+//!   free slots are kept for newer calls.
 //! - Callers go before jobs, but leave them up to a tenth of the slots' time.
 
 use std::collections::BTreeMap;
@@ -26,6 +28,15 @@ const SHORT_QUEUE_ROUNDS: u64 = 4;
 /// that time, whereas one client that leaves delays the others only briefly.
 const OVERLOAD_WAITS: u32 = 2;
 
+/// This many calls must be lost while they run before slots are kept for newer ones. Fewer may be a coincidence.
+const LATE_CALLS_MIN: u32 = 3;
+
+/// A call that was lost while it ran is remembered for this multiple of the time that it waited.
+const LATE_WAITS: u32 = 4;
+
+/// Bounds that time, and thus how long a slot can stay free while calls wait.
+const LATE_MEMORY_MAX: Duration = Duration::from_secs(5);
+
 /// How long a job waits before it may pass a caller.
 const JOB_WAIT_MIN: Duration = Duration::from_secs(2);
 
@@ -45,6 +56,7 @@ pub(crate) struct WaitQueue<T> {
     served: u64,
     /// Until when the newest call goes first, unless the calls run out earlier.
     overloaded_until: Option<Instant>,
+    late_calls: Option<LateCalls>,
     running_jobs: u32,
     /// Until when no job passes a caller.
     jobs_paused_until: Option<Instant>,
@@ -88,8 +100,19 @@ pub(crate) enum SlotUse {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wait {
     time: Duration,
+    /// The time since it entered the cluster, which includes its waits on other nodes.
+    age: Duration,
     /// How many other calls got a slot meanwhile.
     served: u64,
+}
+
+/// The recent calls that got a slot too late: their clients left while they ran.
+#[derive(Debug, Clone, Copy)]
+struct LateCalls {
+    count: u32,
+    /// The lowest age at which one of them got its slot.
+    age: Duration,
+    remembered_until: Instant,
 }
 
 #[derive(Debug)]
@@ -152,6 +175,7 @@ impl<T> WaitQueue<T> {
             arrivals: 0,
             served: 0,
             overloaded_until: None,
+            late_calls: None,
             running_jobs: 0,
             jobs_paused_until: None,
         }
@@ -235,7 +259,17 @@ impl<T> WaitQueue<T> {
         ticket
     }
 
-    /// Removes the invocation that gets the next slot.
+    /// Whether a free slot should go to a waiting invocation, instead of being kept for a newer call. This can become true
+    /// through time alone.
+    pub(crate) fn wants_slot(&self, now: Instant) -> bool {
+        if self.has_calls() {
+            self.oldest_timely_call(now).is_some() || self.is_job_due(now)
+        } else {
+            !self.is_empty()
+        }
+    }
+
+    /// Removes the invocation that gets the next slot, even if [`Self::wants_slot`] is false.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<(T, SlotUse)> {
         if !self.has_calls() || self.is_job_due(now) {
             return Some((self.pop_job()?, self.begin_job(now)));
@@ -243,10 +277,10 @@ impl<T> WaitQueue<T> {
         let ticket = if self.is_overloaded(now) {
             self.calls.newest()
         } else {
-            self.calls.oldest()
-        };
-        let entry = self.remove_call(ticket?)?;
-        let wait = self.wait_of(&entry, now);
+            self.oldest_timely_call(now).or_else(|| self.calls.oldest())
+        }?;
+        let entry = self.remove_call(ticket)?;
+        let wait = self.wait_of(ticket, &entry, now);
         self.served += 1;
         Some((entry.item, SlotUse::Call(wait)))
     }
@@ -261,7 +295,7 @@ impl<T> WaitQueue<T> {
     pub(crate) fn abandon(&mut self, ticket: Ticket, now: Instant) {
         self.jobs.remove(ticket);
         if let Some(entry) = self.remove_call(ticket) {
-            self.note_loss(self.wait_of(&entry, now), now);
+            self.note_loss(self.wait_of(ticket, &entry, now), now);
         }
     }
 
@@ -280,8 +314,14 @@ impl<T> WaitQueue<T> {
         now: Instant,
     ) {
         match slot_use {
-            SlotUse::Call(wait) if has_caller_left => self.note_loss(wait, now),
-            SlotUse::Call(_) => {}
+            SlotUse::Call(wait) if has_caller_left => {
+                self.note_loss(wait, now);
+                self.note_late_call(wait.age, now);
+            }
+            SlotUse::Call(wait) => {
+                // This client shows that calls of its age are still worth running.
+                self.late_calls.take_if(|late| wait.age >= late.age);
+            }
             SlotUse::Job { since } => {
                 self.running_jobs -= 1;
                 let pause = (now - since) * CALL_TIME_PER_JOB_TIME / slots.max(1);
@@ -336,6 +376,31 @@ impl<T> WaitQueue<T> {
         self.overloaded_until = self.overloaded_until.max(until).filter(|_| is_long);
     }
 
+    fn note_late_call(&mut self, age: Duration, now: Instant) {
+        let until = now + (age * LATE_WAITS).min(LATE_MEMORY_MAX);
+        self.late_calls.take_if(|late| now >= late.remembered_until);
+        let late = self.late_calls.get_or_insert(LateCalls {
+            count: 0,
+            age,
+            remembered_until: until,
+        });
+        late.count = late.count.saturating_add(1);
+        late.age = late.age.min(age);
+        late.remembered_until = late.remembered_until.max(until);
+    }
+
+    /// The oldest call that is younger than the ones that recently got their slots too late.
+    fn oldest_timely_call(&self, now: Instant) -> Option<Ticket> {
+        let cutoff = self
+            .late_calls
+            .filter(|late| late.count >= LATE_CALLS_MIN && now < late.remembered_until)
+            .and_then(|late| now.checked_sub(late.age));
+        match cutoff {
+            Some(cutoff) => self.calls.oldest_after(cutoff),
+            None => self.calls.oldest(),
+        }
+    }
+
     fn remove_call(&mut self, ticket: Ticket) -> Option<Entry<T>> {
         let entry = self.calls.remove(ticket);
         if !self.has_calls() {
@@ -344,9 +409,10 @@ impl<T> WaitQueue<T> {
         entry
     }
 
-    fn wait_of(&self, entry: &Entry<T>, now: Instant) -> Wait {
+    fn wait_of(&self, ticket: Ticket, entry: &Entry<T>, now: Instant) -> Wait {
         Wait {
             time: now.saturating_duration_since(entry.joined_at),
+            age: now.saturating_duration_since(ticket.since),
             served: self.served - entry.served_before,
         }
     }
@@ -371,6 +437,15 @@ impl<T> Lane<T> {
 
     fn oldest(&self) -> Option<Ticket> {
         self.entries.keys().next().copied()
+    }
+
+    fn oldest_after(&self, since: Instant) -> Option<Ticket> {
+        let bound = Ticket {
+            since,
+            number: u64::MAX,
+        };
+        let (ticket, _) = self.entries.range(bound..).next()?;
+        Some(*ticket)
     }
 
     fn newest(&self) -> Option<Ticket> {

@@ -14,6 +14,8 @@ pub(super) fn move_to_free_slots(pools: &Pools, routes: &RouteTable) {
         if let Some(pool) = kind.pool()
             && pool.waited_since().is_some()
         {
+            // Slots that the queue kept for newer calls become available without an event.
+            pool.grant_waiters();
             pool.move_waiters(slots_elsewhere(registered, routes));
         }
     }

@@ -83,7 +83,10 @@ impl Pool {
                 slots.note_need();
                 return Ok(checkout);
             }
-            self.join(&mut slots, |slots| &mut slots.waiters, waiter)
+            let place = self.join(&mut slots, |slots| &mut slots.waiters, waiter);
+            // The queue may have kept a slot for a new call.
+            self.grant_shared(&mut slots, None);
+            place
         };
         place.wait(until).await
     }
@@ -165,10 +168,11 @@ impl Pool {
 
     /// Gives free slots to waiting invocations; `start_phases` are the phases of the start that they waited for.
     pub(super) fn grant_shared(self: &Arc<Self>, slots: &mut Slots, start_phases: Option<&Phases>) {
-        while !slots.waiters.is_empty()
+        let now = Instant::now();
+        while slots.waiters.wants_slot(now)
             && let Some(mut checkout) = self.take(slots)
         {
-            let next = slots.waiters.pop(Instant::now());
+            let next = slots.waiters.pop(now);
             let (waiter, slot_use) = next.expect("the queue is not empty");
             checkout.start_phases = start_phases.copied().map(Box::new);
             checkout.slot_use = Some(slot_use);

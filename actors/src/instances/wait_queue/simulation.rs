@@ -99,6 +99,7 @@ impl Simulation {
                 }
             }
             while free > 0
+                && simulation.queue.wants_slot(now)
                 && let Some((id, slot_use)) = simulation.queue.pop(now)
             {
                 free -= 1;
@@ -208,6 +209,7 @@ fn overloaded_function_serves_nearly_its_capacity_to_impatient_clients() {
 
 #[test]
 fn retry_storm_ends_within_five_seconds() {
+    let mut later = Vec::new();
     for seed in 0..10 {
         // At 70% load, three calls occupy three of four slots from second 10 to 18.
         let times = arrivals(&mut StdRng::seed_from_u64(seed), 14.0, 0.0..60.0);
@@ -227,6 +229,37 @@ fn retry_storm_ends_within_five_seconds() {
         assert!(last_failed_user < 23.0, "seed {seed}: {last_failed_user}");
         let useful = served(&records).filter(|record| (18.0..23.0).contains(&record.ended));
         assert!(useful.count() >= 5 * 14, "seed {seed}");
+        later.extend(
+            records
+                .into_iter()
+                .filter(|record| record.call.begun >= 23.0),
+        );
+    }
+    let failed = later.len() - served(&later).count();
+    assert!(failed * 50 < later.len(), "{failed} of {}", later.len());
+}
+
+#[test]
+fn retry_storm_ends_although_calls_take_most_of_their_clients_patience() {
+    for seed in 0..10 {
+        // All 48 slots are blocked until second 8, and then finish their calls in waves. The load is 70%.
+        let stall = [Call::new(0.0, 8.0, PATIENT); 48];
+        let times = arrivals(&mut StdRng::seed_from_u64(seed), 16.8, 0.5..45.0);
+        let calls = times.into_iter().map(|time| Call {
+            retries: 2,
+            ..Call::new(time, 2.0, 3.0)
+        });
+        let mut records = Simulation::run(48, stall.into_iter().chain(calls));
+        records.retain(|record| record.outcome != Outcome::Served);
+
+        let failed_users = records.iter().filter(|record| record.call.retries == 0);
+        let last_failed_user = failed_users
+            .map(|record| record.call.begun)
+            .fold(0.0, f64::max);
+        assert!(last_failed_user < 13.0, "seed {seed}: {last_failed_user}");
+        // The spare 30% of the capacity must first serve the users who arrived during the stall.
+        let failed_later = records.iter().filter(|record| record.sent >= 30.0).count();
+        assert!(failed_later < 5, "seed {seed}: {failed_later}");
     }
 }
 

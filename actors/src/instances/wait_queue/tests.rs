@@ -16,7 +16,8 @@ struct Script {
 }
 
 impl Script {
-    /// Runs the steps, and returns the letters in the order in which they got a slot. `!a` means that `a` was rejected.
+    /// Runs the steps, and returns the letters in the order in which they got a slot. `!a` means that `a` was rejected,
+    /// and `_` that a slot stayed free.
     ///
     /// `+a` arrives, `-a` leaves, `.a` finishes, `>` frees a slot, and a number is a pause in seconds.
     fn run(limit: WaitLimit, steps: &str) -> String {
@@ -58,6 +59,10 @@ impl Script {
     }
 
     fn grant(&mut self) {
+        if !self.queue.wants_slot(self.now) {
+            self.log.push('_');
+            return;
+        }
         let (letter, slot_use) = self.queue.pop(self.now).unwrap();
         self.running.insert(letter, slot_use);
         self.log.push(letter);
@@ -93,6 +98,18 @@ fn order_returns_when_the_overload_is_over() {
     check("+abcde 3 -a 5 > 1 >>>", "ebcd");
     // A call is lost, but the queue is short compared with the calls that passed it.
     check("+abc 3 -a +defghijklm >>>>>>>>> -b >>", "mlkjihgfecd");
+}
+
+#[test]
+fn slots_are_kept_for_newer_calls_after_three_began_too_late() {
+    check("+abcd 2 >>> 1 -abc +e >> 5 >", "abce_d");
+    // The newer calls are served in order once the overload is over.
+    check("+abcd 2 >>> 1 -abc 4 +ef >>>", "abcef_");
+    // Jobs keep their share, but get no more.
+    check("+abcd 2 >>> 1 -abc +A > 2 >", "abc_A");
+    // Two losses are not enough, and a client that stays outweighs three.
+    check("+abcd 2 >>> 1 -ab >", "abcd");
+    check("+abcde 2 >>>> 1 -abc .d >", "abcde");
 }
 
 #[test]

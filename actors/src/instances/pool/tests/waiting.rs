@@ -128,3 +128,26 @@ async fn nodes_with_free_slots_get_their_share_of_the_queue() {
         assert_eq!(errors, vec![WaitError::Moved; expected], "{case:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn slot_is_kept_briefly_for_a_new_call_after_older_ones_were_lost() {
+    let pool = pool(1, 8);
+    add(&pool, "only", None);
+    let running = pool.try_checkout().unwrap();
+    let mut waits = [false; 4].map(|is_job| wait(&pool, is_job));
+    tokio::time::advance(Duration::from_secs(2)).await;
+    running.finish(true);
+    for index in [0, 3, 2] {
+        let mut lost = poll(&mut waits[index]).unwrap().unwrap();
+        lost.note_caller_left();
+        lost.finish(true);
+    }
+
+    let newer = pool.checkout(far()).now_or_never();
+    newer.unwrap().unwrap().finish(true);
+    assert!(poll(&mut waits[1]).is_none());
+
+    tokio::time::advance(Duration::from_secs(5)).await;
+    pool.grant_waiters();
+    poll(&mut waits[1]).unwrap().unwrap().finish(true);
+}

@@ -20,6 +20,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long peers have to begin a start.
 const REACTION_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a shutdown waits for a peer that has just been declared dead. This outlasts the pause of 4 s that a cluster must tolerate.
+const PAUSED_PEER_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Hands this node's functions over to its peers; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Handoff {
@@ -40,6 +43,18 @@ struct OpenPool {
 }
 
 impl Handoff {
+    /// Waits while the only peers are those that may be paused. A node without peers hands nothing over, and interrupts long calls.
+    pub async fn wait_for_paused_peers(&self, until: Instant) {
+        let until = until.min(Instant::now() + PAUSED_PEER_TIMEOUT);
+        let may_return = || {
+            let routes = self.routes.load();
+            routes.peers.is_empty() && routes.possibly_paused(Instant::now()).next().is_some()
+        };
+        while Instant::now() < until && may_return() {
+            sleep_until(until.min(Instant::now() + CHECK_INTERVAL)).await;
+        }
+    }
+
     /// Asks the peers for replacements, and waits until they are ready, they stop making progress, or the deadline passes.
     pub async fn run(&self, until: Instant) {
         self.set_targets();

@@ -88,3 +88,29 @@ async fn stop_is_not_reported_as_failure() {
         "{actors:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_waits_briefly_for_its_only_peer_if_that_may_be_paused() {
+    let node = TestNode::start().await;
+    let waited_secs = || async {
+        let began = tokio::time::Instant::now();
+        let until = began + Duration::from_mins(1);
+        node.running.handoff.wait_for_paused_peers(until).await;
+        began.elapsed().as_secs()
+    };
+    let alive = cluster::membership::scripted::member("n2", &[]);
+    let mut dead = alive.clone();
+    dead.is_alive = false;
+    assert_eq!(waited_secs().await, 0);
+
+    node.set_members([alive.clone()]).await;
+    node.set_members([dead.clone()]).await;
+    let comeback = async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        node.set_members([alive]).await;
+    };
+    assert_eq!(tokio::join!(waited_secs(), comeback).0, 3);
+
+    node.set_members([dead]).await;
+    assert_eq!(waited_secs().await, 5);
+}

@@ -52,6 +52,10 @@ impl NodeHandle {
         let events_margin = EVENTS_MARGIN.min(timeout / 4);
         let mut deadline = Instant::now() + timeout;
         let volumes_timeout = self.volumes_stop_timeout().unwrap_or_default();
+        let handoff = &self.running.handoff;
+        handoff
+            .wait_for_paused_peers(Instant::now() + timeout / 6)
+            .await;
         let is_alone = self.is_fit_to_serve && self.live_peers() == 0;
         tracing::info!(node = %self.settings.node.name, "draining");
         if is_alone {
@@ -70,7 +74,7 @@ impl NodeHandle {
             deadline = Instant::now() + timeout;
         } else {
             let until = Instant::now() + HANDOFF_MAX.min(timeout / 3);
-            self.running.handoff.run(until).await;
+            handoff.run(until).await;
             self.events.begin_drain();
             self.announce_drain(deadline).await;
         }

@@ -108,7 +108,7 @@ async fn restart(
     name: &str,
     console: &mut Console<'_>,
 ) -> Result<ApiResponse, Failure> {
-    let notice = format!("waiting for the new instances of {name}; Ctrl-C stops the restart");
+    let notice = format!("waiting for the new instances of {name}");
     change::wait(options, path.post(), &notice, console).await
 }
 

@@ -52,7 +52,7 @@ struct Claim {
     is_finished: bool,
 }
 
-/// A permit for one run. Dropping it without [`RunPermit::finish`] means that the caller has left.
+/// A permit for one run. Dropping it without `finish` means that the caller has left.
 #[derive(Debug)]
 pub struct RunPermit {
     // Declared first, so that the next run finds the memory free.

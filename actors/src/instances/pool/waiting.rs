@@ -51,7 +51,7 @@ pub(super) struct Place<'a> {
 }
 
 impl Pool {
-    /// Like [`Pool::checkout_for`], for a call that can run only on this node.
+    /// Like `checkout_for`, for a call that can run only on this node.
     ///
     /// # Errors
     /// [`WaitError`]; nothing ran.

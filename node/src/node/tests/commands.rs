@@ -307,7 +307,9 @@ async fn restart_of_an_application_replaces_the_instance_of_its_live_version() {
     let node = Fixture::start().await;
     let instances = &node.cluster.instances;
     instances.track("web");
-    let manifest = format!("{SHOP}payload = 1\nenv = {{ BUILD = 'v1', {START_MS} = '1' }}");
+    let manifest = format!(
+        "{SHOP}payload = {{ id = 'check', ms = 1 }}\nenv = {{ BUILD = 'v1', {START_MS} = '1' }}"
+    );
     node.succeed(&node.up(&manifest, "")).await;
     let started = instances.started();
 

@@ -111,7 +111,7 @@ pub struct RestoreArgs {
 #[derive(Debug, Clone, Args)]
 struct CheckArgs {
     /// Apply immediately, without first checking that functions start with the new value
-    #[arg(long, visible_alias = "force")]
+    #[arg(long = "force", visible_alias = "immediate")]
     immediate: bool,
 
     /// Replace a secret even if only other applications than the one in hearth.toml use it

@@ -50,9 +50,9 @@ pub struct ChangeService {
 /// How a change is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeMode {
-    /// Its instances start first. It continues if the client disconnects, because that client may have a short timeout.
+    /// The new instances start first. The change continues after a disconnect, because the client may have a short timeout.
     Graceful,
-    /// Its instances start first, and a disconnect cancels it.
+    /// The new instances start first, and a disconnect cancels the change.
     Cancellable,
     /// It is stored at once.
     Immediate,

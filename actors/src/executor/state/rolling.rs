@@ -1,4 +1,4 @@
-//! Replaces a pool's outdated instances: those with a stuck call or an old secret, and those of a restart. See docs/adr/0003.
+//! Replaces a pool's instances after a stuck call, a secret change or a restart request. See docs/adr/0003.
 //!
 //! Each one serves until its replacement is ready. It stops first only if the two cannot run together, or do not fit.
 

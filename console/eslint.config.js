@@ -22,4 +22,15 @@ export default [
       ],
     },
   },
+  {
+    files: ['src/**'],
+    ignores: ['src/lib/json.js', 'src/lib/saved-session.js'],
+    rules: {
+      'no-restricted-properties': [
+        'error',
+        { object: 'JSON', property: 'parse', message: 'It rounds numbers. Use lib/json.js.' },
+        { property: 'json', message: 'It rounds numbers. Use lib/json.js.' },
+      ],
+    },
+  },
 ];

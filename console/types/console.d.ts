@@ -3,6 +3,12 @@ type Api = import('./openapi.js').components['schemas'];
 
 type Children = import('preact').ComponentChildren;
 
+/** Access to the source text of JSON, which TypeScript's libraries do not declare yet. */
+interface JSON {
+  parse(text: string, reviver: (name: string, value: any, context?: { source?: string }) => any): any;
+  rawJSON(text: string): unknown;
+}
+
 /** The text fields of a form, by name. */
 type Fields = Record<string, string>;
 

@@ -1,5 +1,6 @@
 // Requests to the node's APIs. Only this module reads the credential.
 
+import { readJson, readResponse, writeJson } from './json.js';
 import { loadSession, saveSession } from './saved-session.js';
 import { Store } from './store.js';
 
@@ -40,13 +41,16 @@ export class ApiError extends Error {
     this.status = status;
     this.reason = reason;
     try {
-      const { error, errors } = JSON.parse(body);
+      const { error, errors } = readJson(body);
       this.message = error ?? errors[0].message;
     } catch {
       // Proxies and unknown paths answer with plain text.
     }
   }
 }
+
+/** A request without a response. It may have had its effect. */
+export class NoResponse extends Error {}
 
 /** @param {Session | undefined} next */
 export function setCredential(next) {
@@ -94,7 +98,7 @@ export async function sendChecked(path, options) {
  */
 export async function request(method, path, body, headers, signal) {
   const response = await sendChecked(path, { method, body, headers, signal });
-  return response.status === 204 ? undefined : response.json();
+  return response.status === 204 ? undefined : readResponse(await response.text());
 }
 
 /**
@@ -130,7 +134,7 @@ async function sendOnce(path, { api, method, body, headers, signal = AbortSignal
       signal,
       credentials: 'omit',
       cache: 'no-store',
-      body: typeof body === 'string' ? body : JSON.stringify(body),
+      body: typeof body === 'string' ? body : writeJson(body),
       headers: {
         ...(body !== undefined && { 'content-type': 'application/json' }),
         ...(credential && { authorization: `Bearer ${credential.token}` }),
@@ -138,7 +142,7 @@ async function sendOnce(path, { api, method, body, headers, signal = AbortSignal
       },
     });
   } catch (cause) {
-    throw new Error(`No response from ${origin}.`, { cause });
+    throw new NoResponse(`No response from ${origin}.`, { cause });
   }
 }
 
@@ -149,7 +153,7 @@ async function renew(expired) {
     const response =
       refreshToken && (await sendOnce('/api/v1/users/refresh', { method: 'POST', body: { refreshToken } }));
     if (response && !response.ok && response.status !== 401) throw new ApiError(response.status, await response.text());
-    const renewed = response && response.ok ? await response.json() : undefined;
+    const renewed = response && response.ok ? readResponse(await response.text()) : undefined;
     if (credential !== expired) return;
     setCredential(renewed);
     if (renewed) renewals.postMessage({ used: refreshToken, renewed });

@@ -1,5 +1,7 @@
 // Numbers, times and foreign text, as people read them.
 
+import { readJson, writeJson } from './json.js';
+
 const NUMBER = new Intl.NumberFormat('en', { maximumSignificantDigits: 3 });
 /** @type {Intl.DateTimeFormatOptions} */
 const CLOCK = { hour: '2-digit', minute: '2-digit', second: '2-digit', hourCycle: 'h23', timeZoneName: 'short' };
@@ -68,16 +70,16 @@ export function formatBytes(bytes) {
 }
 
 /** @param {unknown} value */
-export const formatJson = (value) => JSON.stringify(value, null, 2);
+export const formatJson = (value) => writeJson(value, 2);
 
 /**
- * Indents JSON, unless that would change it, as it does with large numbers.
+ * Indents compact JSON, unless that would change it in another way, such as by dropping a repeated key.
  * @param {string} text
  */
 export function indentJson(text) {
   try {
-    const value = JSON.parse(text);
-    return JSON.stringify(value) === text ? formatJson(value) : text;
+    const value = readJson(text);
+    return writeJson(value) === text ? formatJson(value) : text;
   } catch {
     return text;
   }
@@ -90,7 +92,7 @@ export function indentJson(text) {
  */
 export function parseJson(label, text) {
   try {
-    return text.trim() ? JSON.parse(text) : undefined;
+    return text.trim() ? readJson(text) : undefined;
   } catch (cause) {
     throw new Error(`${label} is not valid JSON: ${/** @type {Error} */ (cause).message}`, { cause });
   }

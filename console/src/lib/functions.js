@@ -1,5 +1,7 @@
 // What the pages say about a function.
 
+import { isObject, writeJson } from './json.js';
+
 /** A function is failing if at least this share of its calls does. */
 const FAILING_SHARE = 0.05;
 
@@ -83,9 +85,8 @@ export function flattenSettings(record, prefix = '') {
     // With its defaults it is an empty object, which has no paths.
     if (!prefix && name === 'durable' && value)
       return [[name, 'true'], ...Object.entries(flattenSettings(value, 'durable.'))];
-    if (value && typeof value === 'object' && !Array.isArray(value))
-      return Object.entries(flattenSettings(value, `${prefix}${name}.`));
-    return [[prefix + name, typeof value === 'string' ? value : JSON.stringify(value)]];
+    if (isObject(value)) return Object.entries(flattenSettings(value, `${prefix}${name}.`));
+    return [[prefix + name, typeof value === 'string' ? value : writeJson(value)]];
   });
   return Object.fromEntries(entries);
 }

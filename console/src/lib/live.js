@@ -1,4 +1,5 @@
 import { useEffect, useState } from '../vendor/hooks.js';
+import { readResponse } from './json.js';
 import { withQuery } from './paths.js';
 import { Store, useStore } from './store.js';
 import { followLines } from './stream.js';
@@ -26,7 +27,7 @@ export function useLive(base, { functionId, withHistory } = {}) {
       onLines(lines) {
         for (const line of lines) {
           if (line.startsWith('event: ')) name = line.slice(7);
-          if (line.startsWith('data: ')) update({ [name]: JSON.parse(line.slice(6)), error: undefined });
+          if (line.startsWith('data: ')) update({ [name]: readResponse(line.slice(6)), error: undefined });
         }
       },
     });

@@ -1,5 +1,6 @@
 import { useEffect, useState } from '../vendor/hooks.js';
 import { sendChecked } from './api.js';
+import { readResponse } from './json.js';
 
 /**
  * Reads a path of the API, and again after each `intervalMs` while the page is visible.
@@ -38,7 +39,7 @@ export async function readChecked(path, signal) {
   const response = await sendChecked(path);
   const { headers } = response;
   const isLines = headers.get('content-type') === 'application/x-ndjson';
-  const data = isLines ? parseLines(await response.text()) : await response.json();
+  const data = isLines ? parseLines(await response.text()) : readResponse(await response.text());
   return { data, headers, etag: headers.get('etag'), error: undefined };
 }
 
@@ -86,4 +87,4 @@ const parseLines = (text) =>
   text
     .split('\n')
     .filter(Boolean)
-    .map((line) => JSON.parse(line));
+    .map((line) => readResponse(line));

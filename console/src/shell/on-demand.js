@@ -5,6 +5,7 @@ import { Page } from '../components/Page.js';
 import { Pending } from '../components/Pending.js';
 import { send } from '../lib/api.js';
 import { html } from '../lib/html.js';
+import { readResponse } from '../lib/json.js';
 import { useEffect, useState } from '../vendor/hooks.js';
 
 const TIMEOUT_MS = 10_000;
@@ -80,5 +81,5 @@ const isNodeUp = () =>
  */
 const readVersion = () =>
   send('/', { signal: AbortSignal.timeout(TIMEOUT_MS) })
-    .then(async (response) => (await response.json()).version)
+    .then(async (response) => readResponse(await response.text()).version)
     .catch(() => undefined);

@@ -2,6 +2,7 @@ import { Card } from '../../components/Card.js';
 import { ErrorNotice } from '../../components/ErrorNotice.js';
 import { Search } from '../../components/Search.js';
 import { html } from '../../lib/html.js';
+import { readResponse } from '../../lib/json.js';
 import { withQuery } from '../../lib/paths.js';
 import { useScrollToEnd } from '../../lib/scroll.js';
 import { followLines } from '../../lib/stream.js';
@@ -62,7 +63,7 @@ function useLogLines(path, isPaused) {
       },
       onError: (error) => setState({ lines, error }),
       onLines(texts) {
-        const added = texts.filter(Boolean).map((text) => JSON.parse(text));
+        const added = texts.filter(Boolean).map((text) => readResponse(text));
         lines = [...lines, ...added].sort((left, right) => left.at_ms - right.at_ms).slice(-KEPT_LINES_MAX);
         timer ||= setTimeout(show, RENDER_INTERVAL_MS);
       },

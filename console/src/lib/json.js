@@ -1,0 +1,66 @@
+// Reads and writes JSON without changing its numbers. `JSON.parse` alone rounds integers beyond 2^53, and turns 1.0 into 1.
+
+/** The fields of the API whose values are a user's own JSON. The console shows them, and never calculates with them. */
+const USER_FIELDS = ['data', 'value', 'payload', 'result', 'progress'];
+const LARGE_INTEGER = /^-?\d{16,}$/;
+
+/** A number that JavaScript would write differently. */
+class ExactNumber {
+  /** @param {string} source */
+  constructor(source) {
+    this.source = source;
+  }
+
+  valueOf() {
+    return Number(this.source);
+  }
+
+  toString() {
+    return this.source;
+  }
+
+  toJSON() {
+    return JSON.rawJSON(this.source);
+  }
+}
+
+/**
+ * Parses JSON, so that `writeJson` returns each number as it was written.
+ * @param {string} text
+ */
+export function readJson(text) {
+  if (!JSON.rawJSON) throw new Error('This browser is too old. The console needs one from April 2025 or later.');
+  return JSON.parse(text, (_name, value, { source = '' } = {}) =>
+    typeof value === 'number' && String(value) !== source ? new ExactNumber(source) : value,
+  );
+}
+
+/**
+ * Like `readJson`, but the node's own measurements, such as a rate of `0.0`, are ordinary numbers.
+ * @param {string} text
+ */
+export const readResponse = (text) => withOrdinaryNumbers(readJson(text));
+
+/**
+ * @param {unknown} value
+ * @param {number} [indent]
+ */
+export const writeJson = (value, indent) => JSON.stringify(value, null, indent);
+
+/**
+ * Whether a value is a JSON object.
+ * @param {unknown} value
+ * @returns {value is Record<string, unknown>}
+ */
+export const isObject = (value) => value instanceof Object && Object.getPrototypeOf(value) === Object.prototype;
+
+/**
+ * @param {any} value changed in place
+ * @returns {any}
+ */
+function withOrdinaryNumbers(value) {
+  if (value instanceof ExactNumber) return LARGE_INTEGER.test(value.source) ? value : value.valueOf();
+  if (value instanceof Object)
+    for (const name of Object.keys(value)) if (!USER_FIELDS.includes(name)) value[name] = withOrdinaryNumbers(value[name]);
+  return value;
+}

@@ -54,7 +54,14 @@ impl ScalingReports {
         for (pool, registered) in self.pools.get().pools.values() {
             let function = &registered.function;
             let is_named = function.space == *space && function.function_id == *id;
-            let Some(pool) = pool.pool().filter(|_| is_named) else {
+            if !is_named {
+                continue;
+            }
+            let status = pool.status();
+            if let waiting @ 1.. = status.waiters + status.isolated_waiters {
+                *report.waiting.get_or_insert(0) += waiting;
+            }
+            let Some(pool) = pool.pool() else {
                 continue;
             };
             report

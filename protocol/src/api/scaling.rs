@@ -49,6 +49,9 @@ pub struct NodeScaling {
     /// The number of a worker's replicas that are starting, running or stopping on the node. Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies: Option<u32>,
+    /// The number of calls and jobs that wait for a slot on the node. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<usize>,
     /// The last decisions, oldest first.
     pub decisions: Vec<ScalingDecision>,
 }

@@ -50,6 +50,7 @@ pub(super) async fn run(
         return Ok(console.json(&response.text())?);
     }
     let mut report: FunctionScaling = response.json()?;
+    let waiting = describe_waiting(&report);
     if let Some(qualifier) = qualifier {
         let versions = resolve(&api, space, id, qualifier).await?;
         for node in &mut report.nodes {
@@ -76,6 +77,7 @@ pub(super) async fn run(
     let instances = instances(nodes, is_worker).or_else(|| Some("no instances".into()));
     let parts = [
         Some(summary(&report, is_worker)),
+        waiting,
         report
             .unsatisfied_placement
             .as_ref()
@@ -144,6 +146,26 @@ fn summary(report: &FunctionScaling, is_worker: bool) -> String {
         ""
     };
     format!("{id}: {min} to {max} instances, {kept}{frozen}")
+}
+
+/// Says how many calls of all versions wait for a slot, and whether `scaling.max` is the cause.
+fn describe_waiting(report: &FunctionScaling) -> Option<String> {
+    let nodes = &report.nodes;
+    let waiting = match nodes.iter().filter_map(|node| node.waiting).sum::<usize>() {
+        0 => return None,
+        1 => "1 call or job is waiting".to_owned(),
+        count => format!("{count} calls or jobs are waiting"),
+    };
+    let instances = nodes.iter().flat_map(|node| &node.instances);
+    let busy = instances.filter(|instance| instance.state == "busy");
+    let max = report.max;
+    Some(if busy.count() >= max as usize {
+        format!(
+            "{waiting}, because all instances are busy and scaling.max is {max}; raise scaling.max or limits.concurrency"
+        )
+    } else {
+        format!("{waiting} for an instance to start or to become free")
+    })
 }
 
 fn demand(nodes: &[NodeScaling], min: u32) -> Option<String> {
@@ -292,6 +314,22 @@ TIME                  NODE  VERSION  ACTION  INSTANCE  REASON
         let outcome = Server::new(&[("200 OK", &[], body)]).run("function scaling hello");
         let expected = "no call is expected soon\nDEMAND counts the instances that calls need; scaling.min keeps 1 in the cluster";
         assert!(outcome.out.contains(expected), "{}", outcome.out);
+    }
+
+    #[test]
+    fn waiting_calls_are_blamed_on_the_maximum_only_if_it_is_reached() {
+        let body = r#"{"space":"default","functionId":"hello","min":0,"max":MAX,"freeze":false,"nodes":[
+{"node":"n1","expected":[],"waiting":3,"instances":[{"id":"a","state":"busy","idleMs":0,"memoryMb":2,"reclaimed":false}],"decisions":[]},
+{"node":"n2","expected":[],"waiting":4,"instances":[],"decisions":[]}]}"#;
+        for (max, expected) in [
+            ("1", ", because all instances are busy and scaling.max is 1"),
+            ("2", " for an instance to start or to become free"),
+        ] {
+            let body = body.replace("MAX", max);
+            let outcome = Server::new(&[("200 OK", &[], &body)]).run("function scaling hello");
+            let expected = format!("7 calls or jobs are waiting{expected}");
+            assert!(outcome.out.contains(&expected), "{outcome:?}");
+        }
     }
 
     const TWO_VERSIONS: &str = r#"{"space":"default","functionId":"tasks","min":2,"max":10,"freeze":false,"nodes":[

@@ -31,6 +31,7 @@ mod key_rotation;
 mod machines;
 mod owned;
 mod restart;
+mod results;
 mod scaling;
 mod volumes;
 
@@ -52,6 +53,7 @@ pub use machines::{
 };
 pub use owned::{FunctionCreated, FunctionDeleted, OwnedFunction, OwnedFunctionDetail};
 pub use restart::{Restarted, RestartedFunction};
+pub use results::{ExecutionResults, RESULT_IDS_MAX, ReadResults, parse_wait};
 pub use scaling::{
     FunctionScaling, NodeScaling, ScalingDecision, ScalingForecast, ScalingInstance,
 };
@@ -235,6 +237,16 @@ pub struct FiredSlot {
     pub at: String,
     /// The name of the node that queued the event.
     pub node: String,
+}
+
+/// The response to `POST /v1/spaces/{space}/schedules/{id}/run`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ScheduleRun {
+    /// The `id` of the run's event.
+    pub event_id: String,
+    /// Whether an earlier request with the same `Idempotency-Key` started the run, so that this one started nothing.
+    pub already_started: bool,
 }
 
 /// The response to `GET /v1/spaces/{space}/secrets`.

@@ -172,6 +172,17 @@ pub struct Trouble {
 }
 
 impl Execution {
+    /// Whether the execution is still waiting for its earliest start time.
+    pub fn is_delayed(&self, now_ms: u64) -> bool {
+        !self.status.is_end() && self.attempts_made == 0 && self.not_before_ms > Some(now_ms)
+    }
+
+    /// Whether the execution has its outcome. A failed workflow that is being moved to other code may still continue.
+    pub fn is_finished(&self) -> bool {
+        let workflow = self.workflow.as_ref();
+        self.status.is_end() && workflow.is_none_or(|workflow| !workflow.is_moving)
+    }
+
     /// Whether the execution is waiting to be retried after a failed attempt.
     pub fn is_in_backoff(&self) -> bool {
         let last = self.attempts.last();

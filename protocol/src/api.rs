@@ -390,7 +390,7 @@ pub struct ExecutionResult {
     pub content_type: Option<String>,
     /// The length of the response in bytes.
     pub bytes: u64,
-    /// Whether only the beginning of the response is stored.
+    /// Whether `value` is only the beginning of the response.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
     /// The body: JSON unchanged, other text as a string, and binary data as base64.
@@ -399,6 +399,9 @@ pub struct ExecutionResult {
     /// `base64` if `value` is base64-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
+    /// The path that returns the whole response. Set if `value` is truncated and the rest is stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
 }
 
 /// The response to `GET /v1/spaces`.

@@ -189,6 +189,9 @@ pub struct Content {
     /// `base64` if `value` is base64-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
+    /// The path that returns the whole payload. Set if `value` is truncated and the rest is stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
 }
 
 /// A notification that was queued for its destination.

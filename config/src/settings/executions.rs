@@ -17,7 +17,8 @@ const ETCD_QUOTA: ByteSize = ByteSize::gib(8);
 section! {
     /// Executions, which are asynchronous invocations, in the config store.
     pub struct ExecutionsSettings {
-        /// Maximum size of a stored result, at most 1 MiB. Longer results are truncated.
+        /// Maximum size of a result in the config store, at most 1 MiB. A longer result goes to the blob store, and the
+        /// execution shows its beginning and a link.
         #[serde(with = "size")]
         pub result_max: ByteSize = ByteSize::kib(16),
         /// Maximum number of finished executions that the cluster keeps, besides failed jobs that can be retried. Once
@@ -38,6 +39,11 @@ section! {
         /// all payloads. The default shrinks as for `delayed_bytes_max`.
         #[serde(with = "size")]
         pub payloads_bytes_max: ByteSize = ByteSize::mib(384),
+        /// Maximum total size of the large payloads, results and notifications of jobs in the blob store. A node lowers it
+        /// to half of the disk space that is available for them. One space may use up to 80% of the capacity that other
+        /// spaces are not using.
+        #[serde(with = "size")]
+        pub blobs_bytes_max: ByteSize = ByteSize::gib(20),
         /// Interval at which one of the nodes removes old executions.
         #[serde(with = "super::duration_text")]
         pub sweep_interval: Duration = Duration::from_mins(1),
@@ -93,7 +99,7 @@ impl ExecutionsSettings {
 
     pub(super) fn check(&self) -> Result<(), Error> {
         above_zero!("executions", self: result_max, keep_len_max, keep_age_max, sweep_interval, key_window, grouped_bytes_max);
-        above_zero!("executions", self: keep_bytes_max, keys_max, claim_after, delay_max, delayed_bytes_max, record_timeout);
+        above_zero!("executions", self: keep_bytes_max, keys_max, claim_after, delay_max, delayed_bytes_max, record_timeout, blobs_bytes_max);
         require(
             self.result_max <= RESULT_MAX,
             "executions.result_max",

@@ -132,6 +132,7 @@ pub fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
         truncated,
         value,
         encoding,
+        url: None,
     }
 }
 

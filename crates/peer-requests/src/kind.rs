@@ -71,6 +71,9 @@ kinds! {
     CopyImage = r#"{"CopyImage":"#, SMALL, secs(300);
     ExportImage = r#"{"ExportImage":"#, SMALL, secs(300);
     ExportCachedImage = r#"{"ExportCachedImage":"#, SMALL, secs(300);
+    ReadJobBlob = "read-job-blob ", SMALL, secs(15);
+    CopyJobBlob = "copy-job-blob ", SMALL, secs(20);
+    FindJobBlobs = "find-job-blobs ", SMALL, secs(5);
 
     // alerts
     SyncAlerts = r#"{"alerts.sync":"#, LARGE, secs(2);

@@ -29,6 +29,7 @@ pub enum Task {
     EventKeySweep,
     ExecutionSweep,
     ImageSweep,
+    JobBlobSweep,
     QueueAudit,
     /// Fails while the audit finds that the queue differs from its counts.
     QueueDrift,

@@ -55,6 +55,7 @@ pub(crate) async fn notify_end(
             truncated: shown.truncated,
             value: shown.value,
             encoding: shown.encoding,
+            url: None,
         }
     });
     let workflows = emitter.workflows()?;

@@ -82,6 +82,10 @@ fn describe(failing: &FailingTask) -> Option<Problem> {
         Task::EventKeySweep => ("event_keys", "removing old idempotency keys of events"),
         Task::ExecutionSweep => ("executions", "removing old executions"),
         Task::ImageSweep => ("images", "copying and removing stored images"),
+        Task::JobBlobSweep => (
+            "job_blobs",
+            "copying and removing large payloads and results",
+        ),
         Task::QueueAudit => ("queue_audit", "auditing the queue"),
         Task::Volumes => ("volumes", "maintaining volumes"),
         Task::Workflows => ("workflows", "maintaining workflows"),

@@ -222,6 +222,7 @@ pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::Executi
             truncated: shown.truncated,
             value: shown.value,
             encoding: shown.encoding,
+            url: None,
         }
     });
     // Clients poll a running workflow, so they get a large input only after a failure.

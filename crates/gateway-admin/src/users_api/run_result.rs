@@ -159,6 +159,7 @@ impl RunResult {
             truncated: shown.truncated || cut_bytes > 0,
             value: shown.value,
             encoding: shown.encoding,
+            url: None,
         }
     }
 }

@@ -112,10 +112,9 @@ impl Queues {
             None => emitter,
         });
         workflows.set_end_hook(Arc::downgrade(&emitter) as _);
-        let start = |queue: Arc<dyn Queue>, permits, meters| {
+        let start = |queue: Arc<dyn Queue>, invoker: DeliveryInvoker, permits, meters| {
             let guarantee = queue.guarantee();
-            let deliver: Arc<dyn Deliver> =
-                Arc::new(DeliveryInvoker::new(Arc::clone(&emitter), guarantee));
+            let deliver: Arc<dyn Deliver> = Arc::new(invoker);
             DeliveryLoop::start(delivery::Args {
                 queue,
                 deliver,
@@ -126,8 +125,11 @@ impl Queues {
             })
         };
         let custom_guarantee = custom.guarantee();
-        let custom = start(custom, settings.permits, custom_meters);
-        let system = start(system, settings.system_permits, system_meters);
+        let invoker = DeliveryInvoker::new(Arc::clone(&emitter), custom_guarantee);
+        let custom = start(custom, invoker, settings.permits, custom_meters);
+        let invoker =
+            DeliveryInvoker::new(Arc::clone(&emitter), system.guarantee()).within_permits();
+        let system = start(system, invoker, settings.system_permits, system_meters);
         Events {
             emitter,
             custom,

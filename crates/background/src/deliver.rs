@@ -17,8 +17,8 @@ use protocol::{
 use queue::backend::WaitCause;
 use queue::delivery::{FunctionState, RetryOverride};
 use queue::{
-    Attempt, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, LeasedDelivery, Origin,
-    Outcome,
+    Attempt, Capacity, Completion as Settled, Deliver, Delivery, DeliveryGuarantee, LeasedDelivery,
+    Origin, Outcome,
 };
 use support::Backoff;
 use tokio::time::Instant;
@@ -48,12 +48,26 @@ const ANSWER_CHARS_MAX: usize = 512;
 pub struct DeliveryInvoker {
     emitter: Arc<Emitter>,
     guarantee: DeliveryGuarantee,
+    /// Whether every delivery needs a permit, even if its function has free slots.
+    needs_permits: bool,
 }
 
 impl DeliveryInvoker {
     /// Delivers through the emitter's node, for a queue with this guarantee.
     pub fn new(emitter: Arc<Emitter>, guarantee: DeliveryGuarantee) -> Self {
-        Self { emitter, guarantee }
+        Self {
+            emitter,
+            guarantee,
+            needs_permits: false,
+        }
+    }
+
+    /// Limits functions with instances by the queue's permits, like webhooks.
+    pub fn within_permits(self) -> Self {
+        Self {
+            needs_permits: true,
+            ..self
+        }
     }
 
     fn callee(&self, delivery: &Delivery) -> Result<Callee, Failure> {
@@ -482,10 +496,17 @@ impl Deliver for DeliveryInvoker {
         groups::limit(self.emitter.node(), &delivery.space, &delivery.function_id)
     }
 
-    fn slots(&self, space: &Space, function_id: &FunctionId) -> usize {
+    fn slots(&self, space: &Space, function_id: &FunctionId) -> Capacity {
         let registry = self.emitter.node().registry();
-        let registered = registry.function(space, function_id);
-        registered.map_or(0, |registered| slots_of(&registered.function) as usize)
+        let Some(registered) = registry.function(space, function_id) else {
+            return Capacity::Unknown;
+        };
+        let function = &registered.function;
+        match slots_of(function) as usize {
+            0 => Capacity::Unknown,
+            slots if self.needs_permits || function.contract().is_none() => Capacity::Remote(slots),
+            slots => Capacity::Instances(slots),
+        }
     }
 
     async fn failed(

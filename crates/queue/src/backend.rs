@@ -47,7 +47,7 @@ pub use group_ticket::GroupTicket;
 pub use jetstream::JetStreamQueue;
 pub use limits::Limits;
 pub use memory::MemoryQueue;
-pub use permits::{NoSlots, Permits, Slots};
+pub use permits::{Capacity, NoSlots, Permits, Slots};
 
 /// The id of a delivery, unique across all queues and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -306,8 +306,8 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
         Ok(None)
     }
 
-    /// Leases at most one due delivery per free permit, without waiting. Functions are served round-robin, within their
-    /// share of the [`Permits`], and then borrow idle permits up to their `slots`.
+    /// Leases due deliveries, without waiting. Functions are served round-robin within their share of the [`Permits`], and
+    /// then as far as their [`Capacity`] allows.
     ///
     /// # Errors
     /// Fails if the backend times out. Deliveries that were already leased become available when those leases expire.
@@ -317,7 +317,7 @@ pub trait Queue: Send + Sync + fmt::Debug + 'static {
         slots: &dyn Slots,
     ) -> Result<Vec<LeasedDelivery>, Error>;
 
-    /// Like [`Queue::lease_with`], but no function borrows permits.
+    /// Like [`Queue::lease_with`], but no function exceeds its share.
     ///
     /// # Errors
     /// See [`Queue::lease_with`].

@@ -15,7 +15,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::backend::{
-    Delivery, DeliveryGuarantee, LeasedDelivery, Outcome, Permits, Queue, Stats, WaitCause,
+    Capacity, Delivery, DeliveryGuarantee, LeasedDelivery, Outcome, Permits, Queue, Stats,
+    WaitCause,
 };
 
 mod attempt;
@@ -86,10 +87,9 @@ pub trait Deliver: Send + Sync + fmt::Debug + 'static {
         None
     }
 
-    /// How many deliveries a function can run at once. It borrows idle permits up to this number, so with 0 it gets only
-    /// its share. See [`Slots::of`](crate::Slots::of).
-    fn slots(&self, _space: &Space, _function_id: &FunctionId) -> usize {
-        0
+    /// How many deliveries a function can run at once. See [`Slots::of`](crate::Slots::of).
+    fn slots(&self, _space: &Space, _function_id: &FunctionId) -> Capacity {
+        Capacity::Unknown
     }
 
     /// Records a failed attempt before the delivery is settled. Returns the outcome to settle it with.
@@ -113,7 +113,7 @@ pub struct Args {
     pub queue: Arc<dyn Queue>,
     /// Invokes the functions.
     pub deliver: Arc<dyn Deliver>,
-    /// How many deliveries may run at once.
+    /// The number of [`Permits`].
     pub permits: usize,
     /// How long the queue's leases last.
     pub lease_timeout: Duration,
@@ -293,7 +293,7 @@ async fn lease_deliveries(
         }
         tokio::select! {
             () = stop.cancelled() => {}
-            // Even without a free permit, new work may take a borrowed one.
+            // Even without a free permit, new work may take a borrowed one, or need none.
             () = queue.ready(), if permits.total > 0 => {}
             () = shared.running.ended.notified() => {}
         }

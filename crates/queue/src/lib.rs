@@ -29,8 +29,8 @@ pub mod delivery;
 #[cfg(feature = "jetstream")]
 pub use backend::JetStreamQueue;
 pub use backend::{
-    Audit, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, EmbeddedQueue, Error, EtcdQueue,
-    GroupTicket, Handling, Lease, LeasedDelivery, Location, MemoryQueue, Origin, Outcome, Permits,
-    Priority, Queue, Slots, Stats,
+    Audit, Capacity, Delivery, DeliveryGuarantee, DeliveryId, DlqEntry, EmbeddedQueue, Error,
+    EtcdQueue, GroupTicket, Handling, Lease, LeasedDelivery, Location, MemoryQueue, Origin,
+    Outcome, Permits, Priority, Queue, Slots, Stats,
 };
 pub use delivery::{Attempt, Completion, Deliver, DeliveryLoop};

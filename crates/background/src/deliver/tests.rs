@@ -2,6 +2,7 @@ use catalog::AliasPrecondition;
 use catalog::testing::TestCatalog;
 use config::Settings;
 use protocol::{Alias, Space, Subscription};
+use queue::Capacity::{Instances, Remote, Unknown};
 use serde_json::{Value, json};
 use store::MemoryStore;
 
@@ -137,22 +138,33 @@ async fn slots_follow_the_scaling_and_limits_of_the_function() {
     let node = Arc::new(TestNode::default());
     let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
     let deliver = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
-    let slots = || deliver.slots(&Space::default_space(), &"f".parse().unwrap());
-    assert_eq!(slots(), 0, "the function is unknown");
+    let system = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtMostOnce);
+    let system = system.within_permits();
+    let id = "f".parse().unwrap();
+    let slots = || deliver.slots(&Space::default_space(), &id);
+    assert_eq!(slots(), Unknown);
 
     let server = json!({"type": "process", "provider": {"command": ["run"]}});
     let stdio = json!({"type": "process", "provider": {"command": ["run"], "contract": "stdio"}});
     let webhook = json!({"type": "http", "provider": {"url": "http://a.example/"}});
     for (record, limits, expected) in [
-        (&server, json!({}), 10),
-        (&server, json!({"concurrency": 16}), 160),
-        (&server, json!({"concurrency": 16, "concurrent": 40}), 40),
-        (&server, json!({"concurrent": 40}), 10),
-        (&stdio, json!({"concurrency": 16}), 10),
-        (&webhook, json!({}), 0),
-        (&webhook, json!({"concurrency": 60}), 0),
-        (&webhook, json!({"concurrent": 60}), 60),
-        (&webhook, json!({"concurrency": 40, "concurrent": 60}), 40),
+        (&server, json!({}), Instances(10)),
+        (&server, json!({"concurrency": 16}), Instances(160)),
+        (
+            &server,
+            json!({"concurrency": 16, "concurrent": 40}),
+            Instances(40),
+        ),
+        (&server, json!({"concurrent": 40}), Instances(10)),
+        (&stdio, json!({"concurrency": 16}), Instances(10)),
+        (&webhook, json!({}), Unknown),
+        (&webhook, json!({"concurrency": 60}), Unknown),
+        (&webhook, json!({"concurrent": 60}), Remote(60)),
+        (
+            &webhook,
+            json!({"concurrency": 40, "concurrent": 60}),
+            Remote(40),
+        ),
     ] {
         let mut record = record.clone();
         record["space"] = json!("default");
@@ -161,5 +173,7 @@ async fn slots_follow_the_scaling_and_limits_of_the_function() {
         let function: Function = serde_json::from_value(record.clone()).unwrap();
         *node.registry.lock() = Arc::new(catalog::testing::registry([function], []));
         assert_eq!(slots(), expected, "{record}");
+        let of_system = system.slots(&Space::default_space(), &id);
+        assert!(!matches!(of_system, Instances(_)), "{record}");
     }
 }

@@ -17,8 +17,8 @@ use protocol::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    Bound, Delivery, DeliveryGuarantee, DeliveryId, Error, Lease, LeasedDelivery, Limits, Origin,
-    Outcome, Permits, Priority, Queue, Stats,
+    Bound, Capacity, Delivery, DeliveryGuarantee, DeliveryId, Error, Lease, LeasedDelivery, Limits,
+    Origin, Outcome, Permits, Priority, Queue, Stats,
 };
 
 mod backlogs;
@@ -60,6 +60,7 @@ where
         serves_functions_in_turn,
         a_function_that_hangs_leaves_permits,
         function_borrows_idle_permits_up_to_its_slots,
+        function_with_instances_fills_its_slots,
         a_full_queue_takes_nothing,
         full_queue_accepts_ends,
         function_share_is_enforced,
@@ -320,7 +321,7 @@ pub async fn a_function_that_hangs_leaves_permits(queue: &dyn Queue) {
 /// Idle permits go to a function with free slots, except for a reserve from which other functions start.
 pub async fn function_borrows_idle_permits_up_to_its_slots(queue: &dyn Queue) {
     let lease = async |free: usize, slots: usize| {
-        let slots = move |_: &Space, _: &FunctionId| slots;
+        let slots = move |_: &Space, _: &FunctionId| Capacity::Remote(slots);
         let permits = Permits { free, total: 20 };
         queue.lease_with(permits, &slots).await.unwrap()
     };
@@ -336,6 +337,31 @@ pub async fn function_borrows_idle_permits_up_to_its_slots(queue: &dyn Queue) {
         settled.await.unwrap();
         assert_eq!(lease(free, 100).await.len(), expected);
     }
+}
+
+/// The permits do not limit a function with instances, and it leaves them to other functions.
+pub async fn function_with_instances_fills_its_slots(queue: &dyn Queue) {
+    let slots = |_: &Space, function_id: &FunctionId| match function_id.as_str() {
+        "busy" => Capacity::Instances(60),
+        _ => Capacity::Unknown,
+    };
+    let lease = async |free: usize| {
+        let permits = Permits { free, total: 20 };
+        queue.lease_with(permits, &slots).await.unwrap()
+    };
+    queue.enqueue(deliveries("busy", 100)).await.unwrap();
+    let running = lease(20).await;
+    assert!(
+        running
+            .iter()
+            .map(|leased| leased.delivery.ordinal)
+            .eq(0..60)
+    );
+    queue.enqueue(deliveries("quiet", 1)).await.unwrap();
+    assert_eq!(named(&lease(0).await), [("quiet".into(), 0)]);
+    let settled = queue.settle(&running[0].lease, Outcome::Delivered);
+    settled.await.unwrap();
+    assert_eq!(named(&lease(0).await), [("busy".into(), 60)]);
 }
 
 /// A batch that does not fit as a whole is refused as a whole.

@@ -250,7 +250,11 @@ impl Queue for EtcdQueue {
             }
             let lost = state.held.lease_table.expire(now);
             let taken = state.held.lease_table.take(permits, slots, now);
-            state.has_permits = taken.len() < permits.free;
+            let left = Permits {
+                free: permits.free.saturating_sub(taken.len()),
+                ..permits
+            };
+            state.has_permits = state.held.lease_table.can_lease_more(left);
             shared.update_meters(&mut state);
             (taken, lost)
         };

@@ -1,13 +1,13 @@
-//! Chooses the next delivery to lease. Each function has a lane, and lanes are served round-robin. Once no
-//! lane can take a permit within its share, idle permits are lent to the function that holds the fewest. A function sees the
-//! permits that others have borrowed as free, so it need not wait for their deliveries to finish.
+//! Chooses the next delivery to lease. Each function has a lane, and lanes are served round-robin. Once no lane can take a
+//! permit within its share, the function with the fewest leases fills the slots of its instances, or borrows an idle permit.
+//! A function sees the permits that others have borrowed as free, so it need not wait for their deliveries to finish.
 
 use std::collections::{HashMap, VecDeque};
 
 use protocol::Space;
 
 use super::lane::{Lane, LaneKey, LaneKind, Usage};
-use super::{Permits, Slots};
+use super::{Capacity, Permits, Slots};
 
 /// The maximum distance from the front at which a returned item is reinserted. Only items that were leased together can
 /// overtake each other.
@@ -25,12 +25,23 @@ pub(super) struct FairQueue<T> {
     leased: usize,
     /// The borrowed permits of all lanes.
     borrowed: usize,
+    /// The leases of all lanes that hold no permit.
+    without_permit: usize,
 }
 
 #[derive(Debug, Default)]
 struct SpaceUsage {
     leased: usize,
+    without_permit: usize,
     held: Usage,
+}
+
+/// What allows a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Grant {
+    Share,
+    Loan,
+    Slot,
 }
 
 impl<T> Default for FairQueue<T> {
@@ -41,6 +52,7 @@ impl<T> Default for FairQueue<T> {
             spaces: HashMap::new(),
             leased: 0,
             borrowed: 0,
+            without_permit: 0,
         }
     }
 }
@@ -153,21 +165,29 @@ impl<T> FairQueue<T> {
         now: u64,
         bytes: impl Fn(&T) -> usize,
     ) -> Option<(T, bool)> {
-        let (key, is_borrowed) = match self.next_within_share(permits, slots, now) {
-            Some(key) => (key, false),
-            None => (self.next_borrower(permits, slots, now)?, true),
+        let (key, grant) = if let Some(key) = self.next_within_share(permits, slots, now) {
+            (key, Grant::Share)
+        } else if let Some(key) = self.next_with_free_slot(permits, slots, now) {
+            (key, Grant::Slot)
+        } else {
+            (self.next_borrower(permits, slots, now)?, Grant::Loan)
         };
         let lane = self.lanes.get_mut(&key)?;
         let item = lane.items.pop_front()?;
         let may_wait = lane.may_next_wait();
         lane.leased += 1;
         self.leased += 1;
-        lane.borrowed += usize::from(is_borrowed);
-        self.borrowed += usize::from(is_borrowed);
+        let borrowed = usize::from(grant == Grant::Loan);
+        lane.borrowed += borrowed;
+        self.borrowed += borrowed;
+        let without_permit = usize::from(grant == Grant::Slot);
+        lane.without_permit += without_permit;
+        self.without_permit += without_permit;
         let bytes = bytes(&item);
         lane.held.remove(bytes);
         change_space(&mut self.spaces, &key.space, |usage| {
             usage.leased += 1;
+            usage.without_permit += without_permit;
             usage.held.remove(bytes);
         });
         if !lane.items.is_empty() {
@@ -176,17 +196,30 @@ impl<T> FairQueue<T> {
         Some((item, may_wait))
     }
 
-    /// Ends a lease. A lane returns its borrowed permits first, whichever delivery has finished.
+    /// Ends a lease. A lane returns the permits of its share last, whichever delivery has finished.
     pub(super) fn end_lease(&mut self, key: &LaneKey, is_started: bool) {
         let lane = self.lane(key);
-        let returned = lane.borrowed.min(1);
-        lane.borrowed -= returned;
+        let without_permit = lane.without_permit.min(1);
+        let borrowed = lane.borrowed.min(1 - without_permit);
+        lane.without_permit -= without_permit;
+        lane.borrowed -= borrowed;
         lane.started -= usize::from(is_started);
         lane.leased -= 1;
         self.leased -= 1;
-        self.borrowed -= returned;
-        change_space(&mut self.spaces, &key.space, |usage| usage.leased -= 1);
+        self.without_permit -= without_permit;
+        self.borrowed -= borrowed;
+        change_space(&mut self.spaces, &key.space, |usage| {
+            usage.leased -= 1;
+            usage.without_permit -= without_permit;
+        });
         self.forget_if_empty(key);
+    }
+
+    /// Whether the node's own limits allow more leases. If they do not, another node could run the waiting deliveries sooner.
+    pub(super) fn can_lease_more(&self, permits: Permits) -> bool {
+        let all = self.without_permit;
+        self.after_return(permits, 0).free > 0
+            && permits.allow_another_without_permit(all, all, all)
     }
 
     /// Removes the first item of a lane for which `test` is true.
@@ -245,22 +278,35 @@ impl<T> FairQueue<T> {
         None
     }
 
-    /// Removes the lane that may borrow a permit from the round-robin order. The function with the fewest leases goes
-    /// first. If functions took turns instead, the one with the longest deliveries would collect all idle permits.
+    /// Removes the lane that may lease without a permit from the round-robin order.
+    fn next_with_free_slot(
+        &mut self,
+        permits: Permits,
+        slots: &dyn Slots,
+        now: u64,
+    ) -> Option<LaneKey> {
+        let (_, place) = self.least_used_lane(now, |key, lane| {
+            let Capacity::Instances(leases_max) = slots.of(&key.space, &key.function_id) else {
+                return None;
+            };
+            let of_space = self.spaces.get(&key.space)?.without_permit;
+            permits
+                .allow_another_without_permit(self.without_permit, of_space, lane.without_permit)
+                .then_some(leases_max)
+        })?;
+        self.order.remove(place)
+    }
+
+    /// Removes the lane that may borrow a permit from the round-robin order.
     fn next_borrower(&mut self, permits: Permits, slots: &dyn Slots, now: u64) -> Option<LaneKey> {
         if !permits.allow_another_loan(self.borrowed) {
             return None;
         }
-        let borrowers = self.order.iter().enumerate().filter_map(|(place, key)| {
-            let lane = self.lanes.get(key)?;
-            let may_borrow = LaneKind::USING_SLOTS.contains(&key.kind)
-                && lane.is_open(now)
-                && !lane.is_failing()
-                && !self.yields(key);
-            let used = may_borrow.then(|| self.slots_used(key))?;
-            (used < slots.of(&key.space, &key.function_id)).then_some((used, place))
-        });
-        let (used, place) = borrowers.min()?;
+        let (used, place) =
+            self.least_used_lane(now, |key, _| match slots.of(&key.space, &key.function_id) {
+                Capacity::Remote(leases_max) => Some(leases_max),
+                Capacity::Unknown | Capacity::Instances(_) => None,
+            })?;
         // Other borrowers give up what they hold beyond an equal part.
         let surplus = |lane: &Lane<T>| lane.borrowed.min(lane.leased.saturating_sub(used + 1));
         let returned = || self.lanes.values().map(surplus).sum::<usize>();
@@ -270,14 +316,38 @@ impl<T> FairQueue<T> {
         self.order.remove(place)
     }
 
-    /// The permits as they will be once this many borrowed ones have returned.
+    /// Finds the lane that may exceed its share next, among those whose functions have fewer leases than `leases_max`. Returns
+    /// that number of leases, and the lane's index in the round-robin order.
+    ///
+    /// The function with the fewest leases goes first. If functions took turns instead, the one with the longest deliveries would
+    /// collect everything that is idle.
+    fn least_used_lane(
+        &self,
+        now: u64,
+        leases_max: impl Fn(&LaneKey, &Lane<T>) -> Option<usize>,
+    ) -> Option<(usize, usize)> {
+        let candidates = self.order.iter().enumerate().filter_map(|(place, key)| {
+            let lane = self.lanes.get(key).filter(|lane| {
+                LaneKind::USING_SLOTS.contains(&key.kind)
+                    && lane.is_open(now)
+                    && !lane.is_failing()
+                    && !self.yields(key)
+            })?;
+            let leases_max = leases_max(key, lane)?;
+            let used = self.slots_used(key);
+            (used < leases_max).then_some((used, place))
+        });
+        candidates.min()
+    }
+
+    /// The permits as they will be once this many borrowed ones have returned. Leases without a permit do not reduce them.
     fn after_return(&self, permits: Permits, returned: usize) -> Permits {
         let beyond_total = match permits.free {
             0 => self.leased.saturating_sub(permits.total),
             _ => 0,
         };
         Permits {
-            free: (permits.free + returned).saturating_sub(beyond_total),
+            free: (permits.free + self.without_permit + returned).saturating_sub(beyond_total),
             ..permits
         }
     }
@@ -287,8 +357,12 @@ impl<T> FairQueue<T> {
         if !LaneKind::USING_SLOTS.contains(&key.kind) || lane.may_lease_beyond_slots() {
             return true;
         }
-        let slots = slots.of(&key.space, &key.function_id);
-        slots == 0 || self.slots_used(key) < slots
+        match slots.of(&key.space, &key.function_id) {
+            Capacity::Unknown => true,
+            Capacity::Remote(leases_max) | Capacity::Instances(leases_max) => {
+                self.slots_used(key) < leases_max
+            }
+        }
     }
 
     /// The leases that occupy or wait for a slot of this lane's function, in all of its lanes.

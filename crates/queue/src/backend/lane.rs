@@ -67,8 +67,10 @@ pub(super) struct Usage {
 pub(super) struct Lane<T> {
     pub(super) items: VecDeque<T>,
     pub(super) leased: usize,
-    /// How many of the leases exceed the lane's share of the permits.
+    /// How many of the leases hold a borrowed permit.
     pub(super) borrowed: usize,
+    /// How many of the leases hold no permit, because the function has slots for them.
+    pub(super) without_permit: usize,
     /// The leases whose attempts have started.
     pub(super) started: usize,
     /// All waiting deliveries, including those that wait for another attempt.
@@ -256,6 +258,7 @@ impl<T> Default for Lane<T> {
             items: VecDeque::new(),
             leased: 0,
             borrowed: 0,
+            without_permit: 0,
             started: 0,
             held: Usage::default(),
             is_congested: false,

@@ -237,6 +237,11 @@ impl<K: Clone> LeaseTable<K> {
         taken
     }
 
+    /// Whether the node's own limits allow more leases.
+    pub(super) fn can_lease_more(&self, permits: Permits) -> bool {
+        self.lanes.can_lease_more(permits)
+    }
+
     /// Queues the deliveries of expired leases again, and returns their number.
     pub(super) fn expire(&mut self, now: u64) -> usize {
         let expired = self.expired(now);

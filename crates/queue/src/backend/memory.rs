@@ -367,7 +367,7 @@ mod tests {
         }
         assert_eq!(queue.stats(), Stats::default());
         let table = format!("{:?}", queue.state.lock().table);
-        let no_lanes = "FairQueue { lanes: {}, order: [], spaces: {}, leased: 0, borrowed: 0 }";
+        let no_lanes = "FairQueue { lanes: {}, order: [], spaces: {}, leased: 0, borrowed: 0, without_permit: 0 }";
         assert!(table.contains(no_lanes), "{table}");
     }
 }

@@ -2,24 +2,39 @@
 
 use protocol::{FunctionId, Space};
 
-/// How many deliveries may run at once, and how many more may start now.
+/// For each permit, this many deliveries may run without one. That bounds their memory and connections.
+const LEASES_PER_PERMIT: usize = 40;
+
+/// The number of a node's permits, and how many of them no delivery uses.
 ///
-/// Every function has a *share* of the permits, which shrinks as more functions are busy. A function with free
-/// [`Slots`] may also *borrow* idle permits. Another function that needs such a permit gets it at once, while the borrower's
-/// delivery runs to its end, so up to 75% more than `total` can run for a while. A `total` of 0 lets nothing start.
+/// Every function has a *share* of the permits, which shrinks as more functions are busy. Its [`Capacity`] decides how it
+/// can exceed that share. A `total` of 0 lets nothing start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permits {
+    /// `total` minus all running deliveries, including those without a permit, or 0 if there are more of them.
     pub free: usize,
     pub total: usize,
 }
 
+/// How many deliveries a function can run at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Capacity {
+    /// The function is limited to its share.
+    Unknown,
+    /// A webhook or cloud function *borrows* idle permits up to this number of leases. Another function that needs such a
+    /// permit gets it at once, while the borrower's delivery runs to its end.
+    Remote(usize),
+    /// The function's instances can have this many slots in the whole cluster. Beyond its share, it needs no permits to
+    /// use them.
+    Instances(usize),
+}
+
 /// Tells a queue how many deliveries each function can run at once.
 pub trait Slots: Sync {
-    /// The number of leases up to which a function may borrow permits, and beyond which it leases only a few that wait.
-    /// 0 means that the number is unknown, and limits the function to its share.
+    /// Returns a function's capacity, beyond which it leases only a few deliveries that wait.
     ///
     /// Runs under the queue's lock, so it must be cheap and must not call the queue.
-    fn of(&self, space: &Space, function_id: &FunctionId) -> usize;
+    fn of(&self, space: &Space, function_id: &FunctionId) -> Capacity;
 }
 
 /// Limits every function to its share.
@@ -50,6 +65,19 @@ impl Permits {
         borrowed + self.total.div_ceil(4) < self.total
     }
 
+    /// Whether another lease without a permit is allowed, given how many of them the node, the space and the function have.
+    ///
+    /// The more a function and its space have, the more they must leave to others. A lone function gets 80%.
+    pub(super) fn allow_another_without_permit(
+        self,
+        of_node: usize,
+        of_space: usize,
+        of_function: usize,
+    ) -> bool {
+        let leases_max = self.total.saturating_mul(LEASES_PER_PERMIT);
+        (of_space + of_function) / 8 < leases_max.saturating_sub(of_node)
+    }
+
     /// Whether a space that holds `leased` permits may take another. The last 5% are reserved for spaces that hold
     /// none, so that a space with many hanging functions cannot take them all.
     pub(super) fn allow_another_of_space(self, leased: usize) -> bool {
@@ -58,13 +86,13 @@ impl Permits {
 }
 
 impl Slots for NoSlots {
-    fn of(&self, _: &Space, _: &FunctionId) -> usize {
-        0
+    fn of(&self, _: &Space, _: &FunctionId) -> Capacity {
+        Capacity::Unknown
     }
 }
 
-impl<F: Fn(&Space, &FunctionId) -> usize + Sync> Slots for F {
-    fn of(&self, space: &Space, function_id: &FunctionId) -> usize {
+impl<F: Fn(&Space, &FunctionId) -> Capacity + Sync> Slots for F {
+    fn of(&self, space: &Space, function_id: &FunctionId) -> Capacity {
         self(space, function_id)
     }
 }

@@ -12,6 +12,7 @@ use crate::backend::{DlqEntry, conformance, memory};
 mod borrowing;
 mod own;
 mod pause;
+mod slots;
 
 /// The time limit of each wait.
 const PATIENCE: Duration = Duration::from_mins(10);
@@ -22,8 +23,8 @@ type Answer = Box<dyn Fn(u32) -> BoxFuture<'static, Result<(), Failure>> + Send 
 #[derive(Default)]
 struct Scripted {
     functions: BTreeMap<String, Answer>,
-    /// The slots of every function.
-    slots: AtomicUsize,
+    /// The capacity of every function.
+    capacity: Mutex<Option<Capacity>>,
     calls: Mutex<Vec<(String, u32, Instant)>>,
     changed: Notify,
 }
@@ -60,8 +61,8 @@ impl Deliver for Scripted {
         }
     }
 
-    fn slots(&self, _: &Space, _: &FunctionId) -> usize {
-        self.slots.load(Ordering::Relaxed)
+    fn slots(&self, _: &Space, _: &FunctionId) -> Capacity {
+        self.capacity.lock().unwrap_or(Capacity::Unknown)
     }
 }
 
@@ -73,6 +74,10 @@ impl Scripted {
         let answer: Answer = Box::new(move |call| Box::pin(answer(call)));
         self.functions.insert(function.to_owned(), answer);
         self
+    }
+
+    fn set_capacity(&self, capacity: Capacity) {
+        *self.capacity.lock() = Some(capacity);
     }
 
     fn calls(&self, function: &str) -> Vec<Instant> {

@@ -1,7 +1,77 @@
+use protocol::FunctionId;
+
 use super::*;
-use crate::backend::NoSlots;
+use crate::backend::lane::LeaseState;
+use crate::backend::{NoSlots, Outcome};
 
 mod borrowing;
+mod slots;
+
+/// A node whose deliveries run until the test finishes them.
+struct Node {
+    lanes: FairQueue<()>,
+    total: usize,
+    slots: HashMap<FunctionId, Capacity>,
+}
+
+impl Node {
+    fn new(total: usize) -> Self {
+        Self {
+            lanes: FairQueue::default(),
+            total,
+            slots: HashMap::new(),
+        }
+    }
+
+    /// Queues a backlog for a webhook, and returns how many of its deliveries run. With 0 slots, its capacity is unknown.
+    fn add_backlog(&mut self, key: &LaneKey, slots: usize) -> usize {
+        let capacity = match slots {
+            0 => Capacity::Unknown,
+            slots => Capacity::Remote(slots),
+        };
+        self.add_backlog_with(key, capacity)
+    }
+
+    fn add_backlog_with(&mut self, key: &LaneKey, capacity: Capacity) -> usize {
+        self.slots.insert(key.function_id.clone(), capacity);
+        for _ in 0..1_000 {
+            self.lanes.reserve(key, 1);
+            self.lanes.push(key, ());
+        }
+        self.lease();
+        self.running(key)
+    }
+
+    fn lease(&mut self) {
+        let slots = |_: &Space, id: &FunctionId| self.slots[id];
+        while self.lanes.take(self.permits(), &slots, 0, |()| 1).is_some() {}
+    }
+
+    fn permits(&self) -> Permits {
+        Permits {
+            free: self.total.saturating_sub(self.lanes.leased),
+            total: self.total,
+        }
+    }
+
+    /// Finishes deliveries one by one, and leases after each.
+    fn finish(&mut self, key: &LaneKey, count: usize, outcome: &Outcome) {
+        let lease = LeaseState {
+            leased_at: 0,
+            may_wait: false,
+            is_started: false,
+        };
+        for _ in 0..count {
+            self.lanes.lane(key).record(lease, outcome, 0);
+            self.lanes.end_lease(key, false);
+            self.lease();
+        }
+    }
+
+    fn running(&self, key: &LaneKey) -> usize {
+        self.lanes.lanes[key].leased
+    }
+}
 
 fn key(function: &str) -> LaneKey {
     LaneKey {

@@ -1,11 +1,11 @@
-//! Functions that borrow idle permits. The loop has 20 permits, so a share is up to 5, and a borrower gets up to 15.
+//! Webhooks that borrow idle permits. The loop has 20 permits, so a share is up to 5, and a borrower gets up to 15.
 
 use super::*;
 
 const JOB_TIME: Duration = Duration::from_millis(200);
 
 fn start_with_slots(functions: Scripted, slots: usize) -> Sandbox {
-    functions.slots.store(slots, Ordering::Relaxed);
+    functions.set_capacity(Capacity::Remote(slots));
     Sandbox::start(functions)
 }
 
@@ -67,7 +67,7 @@ async fn added_slots_are_used_although_no_delivery_arrives_or_finishes() {
     sandbox.emit("f", 100).await;
     sandbox.functions.wait_for_calls("f", 8).await;
     let changed = Instant::now();
-    sandbox.functions.slots.store(12, Ordering::Relaxed);
+    sandbox.functions.set_capacity(Capacity::Remote(12));
     sandbox.functions.wait_for_calls("f", 12).await;
     assert!(changed.elapsed() <= Duration::from_secs(10));
     assert_eq!(sandbox.functions.calls("f").len(), 12);
@@ -79,7 +79,7 @@ async fn removed_slots_take_effect_as_deliveries_finish() {
     let began = Instant::now();
     sandbox.emit("f", 15 + 8 * 5).await;
     sandbox.functions.wait_for_calls("f", 15).await;
-    sandbox.functions.slots.store(8, Ordering::Relaxed);
+    sandbox.functions.set_capacity(Capacity::Remote(8));
     sandbox.functions.wait_for_calls("f", 15 + 8 * 5).await;
     assert_eq!(began.elapsed(), 5 * JOB_TIME);
 }

@@ -1,70 +1,9 @@
-//! Functions that borrow idle permits beyond their share.
+//! Webhooks and cloud functions that borrow idle permits beyond their share.
 
 use std::time::Duration;
 
-use protocol::FunctionId;
-
 use super::*;
-use crate::backend::lane::LeaseState;
-use crate::backend::{Outcome, WaitCause};
-
-/// A node whose deliveries run until the test finishes them.
-struct Node {
-    lanes: FairQueue<()>,
-    total: usize,
-    slots: HashMap<FunctionId, usize>,
-}
-
-impl Node {
-    fn new(total: usize) -> Self {
-        Self {
-            lanes: FairQueue::default(),
-            total,
-            slots: HashMap::new(),
-        }
-    }
-
-    /// Queues a backlog, and returns how many of its deliveries run.
-    fn add_backlog(&mut self, key: &LaneKey, slots: usize) -> usize {
-        self.slots.insert(key.function_id.clone(), slots);
-        for _ in 0..1_000 {
-            self.lanes.reserve(key, 1);
-            self.lanes.push(key, ());
-        }
-        self.lease();
-        self.running(key)
-    }
-
-    fn lease(&mut self) {
-        let slots = |_: &Space, id: &FunctionId| self.slots[id];
-        while self.lanes.take(self.permits(), &slots, 0, |()| 1).is_some() {}
-    }
-
-    fn permits(&self) -> Permits {
-        Permits {
-            free: self.total.saturating_sub(self.lanes.leased),
-            total: self.total,
-        }
-    }
-
-    /// Finishes deliveries one by one, and leases after each.
-    fn finish(&mut self, key: &LaneKey, count: usize, outcome: &Outcome) {
-        let lease = LeaseState {
-            leased_at: 0,
-            may_wait: false,
-            is_started: false,
-        };
-        for _ in 0..count {
-            self.lanes.lane(key).record(lease, outcome, 0);
-            self.lanes.end_lease(key, false);
-            self.lease();
-        }
-    }
-
-    fn running(&self, key: &LaneKey) -> usize {
-        self.lanes.lanes[key].leased
-    }
-}
+use crate::backend::WaitCause;
 
 #[test]
 fn function_borrows_up_to_its_slots_and_leaves_a_quarter_free() {

@@ -157,6 +157,7 @@ impl Emitter {
         }
         let groups = self.jobs().groups();
         let until = Instant::now() + REQUEST_TIME_MAX;
+        let at_ms = Some(support::clock::now_ms());
         let mut events = Vec::new();
         let mut next = after.map(str::to_owned);
         for _ in 0..PAGES_MAX {
@@ -171,11 +172,19 @@ impl Emitter {
                 if events.len() >= max {
                     events.truncate(max);
                     let next = events.last().map(|event| event.id.clone());
-                    return Ok(GroupedEvents { events, next });
+                    return Ok(GroupedEvents {
+                        at_ms,
+                        events,
+                        next,
+                    });
                 }
                 if Instant::now() >= until {
                     let next = batch.last().map(StoredMember::id);
-                    return Ok(GroupedEvents { events, next });
+                    return Ok(GroupedEvents {
+                        at_ms,
+                        events,
+                        next,
+                    });
                 }
             }
             next = page.next;
@@ -183,7 +192,11 @@ impl Emitter {
                 break;
             }
         }
-        Ok(GroupedEvents { events, next })
+        Ok(GroupedEvents {
+            at_ms,
+            events,
+            next,
+        })
     }
 
     /// Removes an event from its group, so that no further attempt starts. A running attempt is not interrupted.
@@ -372,7 +385,7 @@ impl Emitter {
             };
             let held = parked.as_ref().and_then(held_workflow);
             if let Some(id) = member.execution().or(held) {
-                if request.events_only || Some(unix_ms(id.created_at())) < request.since_ms {
+                if request.events_only || !request.includes(unix_ms(id.created_at())) {
                     return Ok(Cancelled::Nothing);
                 }
                 let cancelling = self.cancel_execution(member.space(), id, request.keep_running);
@@ -381,7 +394,8 @@ impl Emitter {
                     cancelled => cancelled,
                 };
             }
-            if parked.map(|parked| unix_ms(parked.accepted_at)) < request.since_ms {
+            // An event that cannot be read counts as the oldest.
+            if !request.includes(parked.map_or(0, |parked| unix_ms(parked.accepted_at))) {
                 return Ok(Cancelled::Nothing);
             }
             if self.remove_event(member).await? {

@@ -39,7 +39,12 @@ pub struct GroupedEvent {
 
 /// A page of events. The events of each group are adjacent, and in the order in which they run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct GroupedEvents {
+    /// When the node began to read this page, in milliseconds since 1970. Send it as `untilMs` of a cancellation, to
+    /// keep the work that arrives later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at_ms: Option<u64>,
     /// The events.
     pub events: Vec<GroupedEvent>,
     /// The `after` parameter for the next page. Absent on the last page. Earlier pages may be short or empty.
@@ -60,6 +65,9 @@ pub struct CancelGroups {
     /// Only work that was accepted since this time, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
+    /// Only work that was accepted at or before this time, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<u64>,
     /// Cancel only events, and keep jobs and workflows.
     pub events_only: bool,
     /// Keep the jobs and workflows that are running.
@@ -67,6 +75,13 @@ pub struct CancelGroups {
     /// `next` of the previous response, to continue that cancellation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
+}
+
+impl CancelGroups {
+    /// Whether work that was accepted at this time is within the selected period.
+    pub fn includes(&self, accepted_at_ms: u64) -> bool {
+        (self.since_ms.unwrap_or(0)..=self.until_ms.unwrap_or(u64::MAX)).contains(&accepted_at_ms)
+    }
 }
 
 /// The work that one request has cancelled.

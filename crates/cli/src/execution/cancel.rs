@@ -156,6 +156,7 @@ fn selection(filter: &ListArgs, events_only: bool) -> api::CancelGroups {
         function: filter.function.clone(),
         group: filter.group.clone(),
         since_ms: filter.since.map(since),
+        until_ms: None,
         events_only,
         keep_running: filter.status.is_some(),
         after: None,

@@ -95,7 +95,7 @@ pub use previous_secrets::PreviousSecrets;
 pub use quotas::Quotas;
 pub use registry::Registry;
 pub use rules::{Guarded, Index, Previous, Rules};
-pub use secrets::Secrets;
+pub use secrets::{SecretPrecondition, Secrets};
 pub use snapshot::Reader;
 pub use stored_images::{Images, ListedImage, NameOptions};
 pub use versioned::{Versioned, WrittenRecord};

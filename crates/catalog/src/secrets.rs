@@ -24,6 +24,36 @@ use crate::{
 /// The maximum number of functions listed in an error.
 const NAMED_MAX: usize = 5;
 
+/// What must be true of a stored secret for a new value to be stored.
+#[derive(Debug, Clone)]
+pub enum SecretPrecondition {
+    /// Create the secret or replace it.
+    Any,
+    /// The secret must not exist.
+    Absent,
+    /// The secret must have one of these versions.
+    Version(Vec<String>),
+}
+
+impl SecretPrecondition {
+    /// Compares the version of the stored secret, which is `None` if there is no readable one.
+    ///
+    /// # Errors
+    /// [`Error::Exists`], [`Error::Changed`].
+    pub fn check(&self, name: &SecretName, stored: Option<&String>) -> Result<(), Error> {
+        match self {
+            Self::Absent if stored.is_some() => Err(Error::Exists {
+                noun: SecretRecord::NOUN,
+                id: name.to_string(),
+            }),
+            Self::Version(expected) if stored.is_none_or(|stored| !expected.contains(stored)) => {
+                Err(Error::changed::<SecretRecord>(name))
+            }
+            Self::Any | Self::Absent | Self::Version(_) => Ok(()),
+        }
+    }
+}
+
 /// The number of letters and digits in a generated secret, which gives 190 random bits.
 const GENERATED_LEN: usize = 32;
 
@@ -121,11 +151,13 @@ impl Secrets<'_> {
     /// instances.
     ///
     /// # Errors
-    /// Fails without storing anything if the caller is not authorized or the space would exceed its quota.
+    /// Fails without storing anything if the caller is not authorized, a stored secret is not as `expected`, or the
+    /// space would exceed its quota.
     pub async fn save(
         self,
         space: &Space,
         secrets: &[SecretRecord],
+        expected: &SecretPrecondition,
     ) -> Result<Vec<WrittenRecord<SecretRecord>>, Error> {
         let names: Vec<_> = secrets.iter().map(|secret| secret.name.as_str()).collect();
         retry_on_conflict!(describe::<SecretRecord>(&names.join(", ")), {
@@ -142,7 +174,9 @@ impl Secrets<'_> {
                     updated_at_ms: now_ms,
                     ..secret.clone()
                 };
-                if let Some(old) = before.as_ref().and_then(Versioned::<SecretRecord>::read) {
+                let old = before.as_ref().and_then(Versioned::<SecretRecord>::read);
+                expected.check(&secret.name, old.as_ref().map(|old| &old.record.version))?;
+                if let Some(old) = old {
                     secret.created_at_ms = old.record.created_at_ms;
                     let previous = PreviousSecrets(self.catalog).carry_over(&old.record, &secret);
                     secret.previous = previous.await?;

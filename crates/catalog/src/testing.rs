@@ -186,6 +186,11 @@ impl Catalog {
         value: &Plaintext,
     ) -> Result<WrittenRecord<SecretRecord>, Error> {
         let sealed = self.secrets().seal(space, name, value).await?;
-        Ok(self.secrets().save(space, &[sealed]).await?.remove(0))
+        let expected = crate::SecretPrecondition::Any;
+        Ok(self
+            .secrets()
+            .save(space, &[sealed], &expected)
+            .await?
+            .remove(0))
     }
 }

@@ -74,13 +74,13 @@ pub(super) async fn read(
     operation_id = "set_alias",
     path = "/v1/spaces/{space}/functions/{id}/aliases/{name}",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), GracefulOption),
+    params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function"), ("name" = AliasName, Path, description = "The alias's name"), ("if-match" = Option<String>, Header, description = "Only if the record has this `ETag`"), ("if-none-match" = Option<String>, Header, description = "With `*`, only if the alias does not exist"), GracefulOption),
     request_body = api::SetAlias,
     responses(
         (status = 200, description = "The alias", body = Alias),
         (status = 201, description = "Created", body = Alias),
         (status = 404, description = "There is no such function", body = Errors),
-        (status = 409, description = "The function has the maximum number of aliases, or a concurrent request changed the alias", body = Errors),
+        (status = 409, description = "The alias exists despite `if-none-match`, the function has the maximum number of aliases, or a concurrent request changed the alias", body = Errors),
         (status = 412, description = "`if-match` does not match the current revision", body = Errors),
         (status = 502, description = "The new version failed to start, so nothing was changed", body = Errors),
     ),
@@ -95,7 +95,7 @@ pub(super) async fn set(
     let (fields, body) = read_body(&shared, request).await?;
     let alias = parse(&space, &id, &name, &body)?;
     let expected = expected_revision(&shared, (&space, &id, &name), &fields).await?;
-    let change = AliasChange::set(alias, expected);
+    let change = AliasChange::set(alias, expected, etag::must_be_new(&fields)?);
     let applied = Box::pin(shared.changes.apply(&caller, change, mode)).await?;
     let written = applied.stored;
     let mut notes = applied.notes;

@@ -81,8 +81,19 @@ pub(super) async fn expected(
     }
 }
 
-/// The revisions in `If-Match`; `None` if it allows any.
-fn listed_revisions(fields: &HeaderMap) -> Option<Vec<Revision>> {
+/// Whether the request has `If-None-Match: *`, so that it may only create its record.
+pub(super) fn must_be_new(fields: &HeaderMap) -> Result<bool, Error> {
+    match fields.get(header::IF_NONE_MATCH) {
+        Some(tag) if tag != "*" || fields.contains_key(header::IF_MATCH) => {
+            let why = "if-none-match is not valid, expected * and no if-match";
+            Err(Error::invalid(why))
+        }
+        tag => Ok(tag.is_some()),
+    }
+}
+
+/// The tags in `If-Match`, without their quotes; `None` if it allows any.
+pub(super) fn listed_tags(fields: &HeaderMap) -> Option<Vec<String>> {
     let mut tags = Vec::new();
     for value in fields.get_all(header::IF_MATCH) {
         tags.extend(value.to_str().unwrap_or("").split(',').map(str::trim));
@@ -90,10 +101,15 @@ fn listed_revisions(fields: &HeaderMap) -> Option<Vec<Revision>> {
     if tags.is_empty() || tags == ["*"] {
         return None;
     }
-    Some(tags.into_iter().filter_map(revision).collect())
+    let unquoted = tags
+        .into_iter()
+        .filter_map(|tag| tag.strip_prefix('"')?.strip_suffix('"'));
+    Some(unquoted.map(str::to_owned).collect())
 }
 
-fn revision(tag: &str) -> Option<Revision> {
-    let digits = tag.strip_prefix('"')?.strip_suffix('"')?;
-    digits.parse().ok().map(Revision)
+/// The revisions in `If-Match`; `None` if it allows any.
+fn listed_revisions(fields: &HeaderMap) -> Option<Vec<Revision>> {
+    let tags = listed_tags(fields)?;
+    let numbers = tags.iter().filter_map(|tag| tag.parse().ok());
+    Some(numbers.map(Revision).collect())
 }

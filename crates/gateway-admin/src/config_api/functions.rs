@@ -10,7 +10,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use gateway_core::{Error, GatewayState, PathParams, Query, warnings};
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, StatusCode};
 use protocol::api::{self, DeployFunction, Errors, FunctionDeployed, Functions};
 use protocol::application::VersionCheck;
 use protocol::{Function, FunctionId, Space};
@@ -187,13 +187,7 @@ pub(super) async fn deploy(
         return Err(Error::invalid(why));
     }
     let fields = request.headers().clone();
-    let must_be_new = match fields.get(header::IF_NONE_MATCH) {
-        Some(tag) if tag != "*" || fields.contains_key(header::IF_MATCH) => {
-            let why = "if-none-match is not valid, expected * and no if-match";
-            return Err(Error::invalid(why));
-        }
-        tag => tag.is_some(),
-    };
+    let must_be_new = etag::must_be_new(&fields)?;
     let (_, text) = read_body(&shared, request).await?;
     let text = decode(text)?;
     let sent: DeployFunction = parse_json(&text, "a function and its check")?;

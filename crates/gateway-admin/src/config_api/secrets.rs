@@ -9,9 +9,9 @@ use axum::extract::{Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use catalog::{PreviousSecrets, Versioned, WrittenRecord};
+use catalog::{PreviousSecrets, SecretPrecondition, Versioned, WrittenRecord};
 use gateway_core::{AuditNote, Error, GatewayState, PathParams, warnings};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use protocol::api::{self, Errors};
 use protocol::event::rfc3339;
 use protocol::{Component, Effect, ErrorCode, Failure, SecretName, SecretRecord, Space};
@@ -22,7 +22,7 @@ use support::clock::now_ms;
 use utoipa::{IntoParams, ToSchema};
 use vault::Plaintext;
 
-use super::{JsonLine, no_content_response, read_body};
+use super::{JsonLine, etag, no_content_response, read_body};
 use crate::graceful::{self, GracefulOption};
 
 /// Each secret is one operation, and a request must fit into one etcd transaction.
@@ -61,12 +61,13 @@ pub(super) struct SecretValue {
     operation_id = "set_secret",
     path = "/v1/spaces/{space}/secrets/{name}",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions, GracefulOption),
+    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), ("if-match" = Option<String>, Header, description = "Only if the secret has this `version`, in double quotes"), ("if-none-match" = Option<String>, Header, description = "With `*`, only if the secret does not exist"), SetOptions, GracefulOption),
     request_body = SecretValue,
     responses(
         (status = 200, description = "The value is replaced", body = api::Secret),
         (status = 201, description = "The secret is created", body = api::Secret),
-        (status = 409, description = "A function fails its check with the value, or the space has the maximum number of secrets", body = Errors),
+        (status = 409, description = "The secret exists despite `if-none-match`, a function fails its check with the value, or the space has the maximum number of secrets", body = Errors),
+        (status = 412, description = "`if-match` does not match the current version", body = Errors),
     ),
 )]
 pub(super) async fn set(
@@ -78,9 +79,10 @@ pub(super) async fn set(
     let space = parse_id(&space)?;
     let name = parse_id(&name)?;
     let mode = change_mode(&request)?;
-    let (_, body) = read_body(&shared, request).await?;
-    let value = read(&body).map_err(Error::invalid)?;
-    let (mut written, notes) = store(&shared, &caller, &space, vec![(name, value)], mode).await?;
+    let (fields, body) = read_body(&shared, request).await?;
+    let expected = precondition(&fields)?;
+    let values = vec![(name, read(&body).map_err(Error::invalid)?)];
+    let (mut written, notes) = store(&shared, &caller, &space, values, expected, mode).await?;
     let written = written.remove(0);
     let status = if written.is_new {
         StatusCode::CREATED
@@ -135,7 +137,8 @@ pub(super) async fn set_several(
     let values = values.collect::<Result<Vec<_>, Error>>()?;
     let names: Vec<_> = values.iter().map(|(name, _)| name.as_str()).collect();
     note.target(&names.join(","));
-    let (written, notes) = store(&shared, &caller, &space, values, mode).await?;
+    let expected = SecretPrecondition::Any;
+    let (written, notes) = store(&shared, &caller, &space, values, expected, mode).await?;
     let secrets = written
         .iter()
         .map(|secret| secret_view(&shared, &secret.stored))
@@ -152,11 +155,12 @@ pub(super) async fn set_several(
     operation_id = "restore_secret",
     path = "/v1/spaces/{space}/secrets/{name}/restore",
     tag = "config",
-    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), SetOptions, GracefulOption),
+    params(("space" = Space, Path, description = "The space"), ("name" = SecretName, Path, description = "The secret's name"), ("if-match" = Option<String>, Header, description = "Only if the secret has this `version`, in double quotes"), SetOptions, GracefulOption),
     responses(
         (status = 200, description = "The value is restored", body = api::Secret),
         (status = 404, description = "There is no such secret", body = Errors),
         (status = 409, description = "The secret has no previous value, or a function fails its check with it", body = Errors),
+        (status = 412, description = "`if-match` does not match the current version", body = Errors),
     ),
 )]
 pub(super) async fn restore(
@@ -168,6 +172,7 @@ pub(super) async fn restore(
     let space = parse_id(&space)?;
     let name = parse_id(&name)?;
     let mode = change_mode(&request)?;
+    let expected = precondition(request.headers())?;
     let Some(value) = PreviousSecrets(shared.catalog())
         .open(&space, &name)
         .await?
@@ -182,7 +187,8 @@ pub(super) async fn restore(
         )
         .into());
     };
-    let (written, notes) = store(&shared, &caller, &space, vec![(name, value)], mode).await?;
+    let values = vec![(name, value)];
+    let (written, notes) = store(&shared, &caller, &space, values, expected, mode).await?;
     let response = JsonLine(secret_view(&shared, &written[0].stored)).into_response();
     Ok(warnings::attach(response, notes))
 }
@@ -193,6 +199,7 @@ async fn store(
     caller: &Caller,
     space: &Space,
     values: Vec<(SecretName, Plaintext)>,
+    expected: SecretPrecondition,
     mode: ChangeMode,
 ) -> Result<(Vec<WrittenRecord<SecretRecord>>, Vec<String>), Error> {
     let catalog = shared.catalog().on_behalf_of(caller);
@@ -200,9 +207,16 @@ async fn store(
     for (name, value) in values {
         secrets.push(catalog.secrets().seal(space, &name, &value).await?);
     }
-    let change = SecretsChange::new(space.clone(), secrets);
+    let change = SecretsChange::new(space.clone(), secrets, expected);
     let applied = Box::pin(shared.changes.apply(caller, change, mode)).await?;
     Ok((applied.stored, applied.notes))
+}
+
+fn precondition(fields: &HeaderMap) -> Result<SecretPrecondition, Error> {
+    if etag::must_be_new(fields)? {
+        return Ok(SecretPrecondition::Absent);
+    }
+    Ok(etag::listed_tags(fields).map_or(SecretPrecondition::Any, SecretPrecondition::Version))
 }
 
 fn change_mode(request: &Request) -> Result<ChangeMode, Error> {

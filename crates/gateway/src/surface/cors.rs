@@ -15,7 +15,7 @@ pub(super) fn preflight() -> Response<AnswerBody> {
     fields.insert(
         header::ACCESS_CONTROL_ALLOW_HEADERS,
         HeaderValue::from_static(
-            "authorization, content-type, idempotency-key, if-match, prefer, space, traceparent, tracestate",
+            "authorization, content-type, idempotency-key, if-match, if-none-match, prefer, space, traceparent, tracestate",
         ),
     );
     fields.insert(

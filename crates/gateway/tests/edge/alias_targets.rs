@@ -135,3 +135,16 @@ async fn invalid_or_unknown_alias_is_refused() {
         assert!(answer.text().contains(expected), "{}", answer.text());
     }
 }
+
+#[tokio::test]
+async fn creating_an_alias_does_not_replace_one() {
+    let sandbox = start().await;
+    for (name, status, version) in [("live", 409, 1), ("next", 201, 2)] {
+        let path = format!("/v1/spaces/default/functions/f/aliases/{name}");
+        let create = Call::new("PUT", &path).body(json!({"version": 2}).to_string());
+        let created = sandbox.admin(create.header("if-none-match", "*")).await;
+        assert_eq!(created.status, status, "{}", created.text());
+        let stored = sandbox.admin(Call::get(&path)).await.json();
+        assert_eq!(stored["version"], version);
+    }
+}

@@ -55,6 +55,34 @@ async fn a_secret_is_set_listed_and_deleted() {
 }
 
 #[tokio::test]
+async fn conditional_change_of_a_secret_happens_once() {
+    let sandbox = Sandbox::start();
+    let path = format!("{SECRETS}/db");
+    let set = || Call::new("PUT", &path).body(r#"{"value":"a"}"#.to_owned());
+    let version = async || {
+        let list = sandbox.admin(Call::get(SECRETS)).await.json();
+        list["secrets"][0]["version"].to_string()
+    };
+    let absent = sandbox.admin(set().header("if-match", "\"1\"")).await;
+    assert_eq!(absent.status, 412);
+    for status in [201, 409] {
+        let created = sandbox.admin(set().header("if-none-match", "*")).await;
+        assert_eq!(created.status, status, "{}", created.text());
+    }
+    put(&sandbox, "db", &json!({"value": "b"})).await;
+    let restore = || Call::new("POST", &format!("{path}/restore"));
+    for (first, repeated) in [(restore(), restore()), (set(), set())] {
+        let before = version().await;
+        let changed = sandbox.admin(first.header("if-match", &before)).await;
+        assert_eq!(changed.status, 200, "{}", changed.text());
+        let after = version().await;
+        let rejected = sandbox.admin(repeated.header("if-match", &before)).await;
+        assert_eq!(rejected.status, 412, "{}", rejected.text());
+        assert_eq!(version().await, after);
+    }
+}
+
+#[tokio::test]
 async fn new_value_follows_the_old_one_unless_it_is_forced() {
     let sandbox = Sandbox::start();
     let follows = async || {

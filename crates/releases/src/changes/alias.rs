@@ -21,19 +21,21 @@ pub struct AliasChange {
     new: Option<Alias>,
     /// The revision that the client expects.
     expected: Option<Revision>,
+    must_be_new: bool,
     /// The revision for which the replacements were planned.
     planned_at: Option<Revision>,
 }
 
 impl AliasChange {
-    /// Creates the alias, or changes its target.
-    pub fn set(alias: Alias, expected: Option<Revision>) -> Self {
+    /// Creates the alias or, unless it must be new, changes its target.
+    pub fn set(alias: Alias, expected: Option<Revision>, must_be_new: bool) -> Self {
         Self {
             space: alias.space.to_string(),
             function_id: alias.function_id.to_string(),
             name: alias.name.to_string(),
             new: Some(alias),
             expected,
+            must_be_new,
             planned_at: None,
         }
     }
@@ -51,6 +53,7 @@ impl AliasChange {
             name,
             new: None,
             expected,
+            must_be_new: false,
             planned_at: None,
         }
     }
@@ -86,9 +89,10 @@ impl Change for AliasChange {
             .await
         {
             Ok(old)
-                if self
-                    .expected
-                    .is_none_or(|expected| expected == old.revision) =>
+                if !self.must_be_new
+                    && self
+                        .expected
+                        .is_none_or(|expected| expected == old.revision) =>
             {
                 old
             }
@@ -124,7 +128,11 @@ impl Change for AliasChange {
             expected = Some(current.revision);
         }
         if let Some(alias) = self.new {
-            let expected = expected.map_or(AliasPrecondition::Any, AliasPrecondition::At);
+            let expected = match expected {
+                _ if self.must_be_new => AliasPrecondition::Absent,
+                Some(revision) => AliasPrecondition::At(revision),
+                None => AliasPrecondition::Any,
+            };
             return catalog.set_alias(alias, expected).await;
         }
         let stored = catalog.roll_back(&self.space, &self.function_id, &self.name, expected);

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use catalog::replacement::{Replacement, ReplacementError};
-use catalog::{Error, WrittenRecord};
+use catalog::{Error, SecretPrecondition, WrittenRecord};
 use protocol::{ErrorCode, Failure, Reason, SecretRecord, Space};
 
 use super::{Change, ChangeService, overtaken};
@@ -14,6 +14,7 @@ use super::{Change, ChangeService, overtaken};
 pub struct SecretsChange {
     space: Space,
     secrets: Vec<SecretRecord>,
+    expected: SecretPrecondition,
     /// The version of each secret before any instance started.
     versions_before: Vec<Option<String>>,
     has_started_idle_server: bool,
@@ -21,10 +22,11 @@ pub struct SecretsChange {
 
 impl SecretsChange {
     /// Takes records from [`catalog::Secrets::seal`], which must have distinct names.
-    pub fn new(space: Space, secrets: Vec<SecretRecord>) -> Self {
+    pub fn new(space: Space, secrets: Vec<SecretRecord>, expected: SecretPrecondition) -> Self {
         Self {
             space,
             secrets,
+            expected,
             versions_before: Vec::new(),
             has_started_idle_server: false,
         }
@@ -56,6 +58,10 @@ impl Change for SecretsChange {
         let users = stored.records_using(&self.secrets);
         if !users.is_empty() {
             self.versions_before = self.stored_versions(service).await?;
+        }
+        // `store` checks this too, but no instance should start for a change that it will reject.
+        for (secret, version) in self.secrets.iter().zip(&self.versions_before) {
+            self.expected.check(&secret.name, version.as_ref())?;
         }
         let servers = stored.functions_to_check(&self.secrets);
         let mut replacements = Vec::new();
@@ -91,7 +97,9 @@ impl Change for SecretsChange {
             return Err(overtaken(&self));
         }
         let stored = service.catalog().secrets();
-        stored.save(&self.space, &self.secrets).await
+        stored
+            .save(&self.space, &self.secrets, &self.expected)
+            .await
     }
 }
 

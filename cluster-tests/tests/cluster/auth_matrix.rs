@@ -243,6 +243,10 @@ async fn every_operation_refuses_invalid_credentials() {
         .await;
     assert_eq!(status, 200);
     let (session, id) = person.sign_up("viewer@example.com").await;
+    // Only a member can create this key. It keeps its scopes when the user becomes a viewer.
+    let url = last.config_url(&format!("/v1/spaces/{}/members/{id}", other.space));
+    let joined = last.request(Method::PUT, &url).send().await;
+    assert_eq!(joined.expect("it answers").status(), 200);
     let key = json!({"name": "all", "scopes": ["invoke", "emit", "read", "write"], "spaces": [other.space]});
     let (_, key) = person
         .call(Method::POST, "/api/v1/keys", &session, &key)

@@ -5,14 +5,15 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use config::settings::Secret;
+use protocol::Space;
 use protocol::time::duration_ms;
 use store::{Entry, Precondition, Transaction, Write, retry_on_conflict};
 use support::clock::now_ms;
 
 use crate::accounts::{parse, value};
 use crate::records::key::{self, Key, NewKey, Record};
-use crate::records::user::{UserId, UserState};
-use crate::{Accounts, Caller, Error, Scope, jwt, secrets};
+use crate::records::user::{self, UserId, UserState};
+use crate::{Accounts, Caller, Error, Role, Scope, jwt, secrets};
 
 const NAME_CHARACTERS_MAX: usize = 100;
 
@@ -75,6 +76,7 @@ impl Accounts {
             if owner.state == UserState::Deleting {
                 return Err(Error::Deleting);
             }
+            check_access(&record, user, &owner)?;
             // A concurrent password reset may have ended the session, and must not miss this key.
             self.keys_end_at_ms(user, session).await?;
             let keys = self.inner.store.list(&key::prefix_of(user)).await?;
@@ -212,6 +214,31 @@ impl Accounts {
         } else {
             Err(no_key())
         }
+    }
+}
+
+/// Rejects a key that could not do what it says, such as one for a misspelled space. Takes the stored user, because the
+/// replica may not have a membership that another node has just added.
+fn check_access(key: &Record, id: &UserId, owner: &user::Record) -> Result<(), Error> {
+    let Some(spaces) = key.spaces.as_ref().filter(|_| owner.role != Role::Admin) else {
+        return Ok(());
+    };
+    let is_member = |space: &Space| *space == id.own_space() || owner.spaces.contains(space);
+    let is_foreign = |space: &&Space| !is_member(space) && !owner.viewer_spaces.contains(*space);
+    if let Some(space) = spaces.iter().find(is_foreign) {
+        return Err(Error::Field {
+            field: "an entry of spaces",
+            value: format!("{:?}", space.as_str()),
+            expected: "a space in which you are a member or a viewer",
+        });
+    }
+    match key.scopes.iter().find(|scope| **scope != Scope::Read) {
+        Some(&scope) if !spaces.iter().any(is_member) => Err(Error::Field {
+            field: "an entry of scopes",
+            value: format!("{:?}", <&str>::from(scope)),
+            expected: "only read, because you are a viewer in all spaces of the key",
+        }),
+        _ => Ok(()),
     }
 }
 

@@ -121,6 +121,14 @@ impl Accounts {
         spaces
     }
 
+    /// The spaces that have settings, members or viewers. Reads the replica.
+    pub fn configured_spaces(&self) -> BTreeSet<Space> {
+        let replica = self.replica();
+        let users = replica.users.values();
+        let joined = users.flat_map(|user| user.spaces.iter().chain(&user.viewer_spaces));
+        joined.chain(replica.spaces.keys()).cloned().collect()
+    }
+
     /// Whether everybody may emit events in a space. Runs on every event, so it must be cheap.
     pub fn events_are_open(&self, space: &Space) -> bool {
         let replica = self.replica();

@@ -136,12 +136,15 @@ async fn access_key_secret_is_same_on_all_nodes() {
         assert!(!caller.can_access(&user.id.own_space(), Scope::Write));
     }
     refused(&one.accounts, &secret).await;
+    let team = "team".parse().unwrap();
+    one.accounts.join_space(&user.id, &team).await.unwrap();
     let (second, other_secret) = one
         .accounts
         .create_key(&owner, new(&["team"]))
         .await
         .unwrap();
     assert_ne!(other_secret.expose(), secret.expose());
+    one.accounts.leave_space(&user.id, &team).await.unwrap();
     let second_id = second.access_key_id.unwrap();
     let (caller, _) = one.accounts.access_key(&second_id).await.unwrap();
     assert_eq!(caller.home_space().as_str(), "team");
@@ -221,4 +224,45 @@ async fn lists_of_keys_and_users_skip_damaged_records() {
     for (max, expected) in [(1, &all[1..2]), (2, &all[1..]), (3, &all[1..])] {
         assert_eq!(accounts.users(None, max).await.unwrap(), expected, "{max}");
     }
+}
+
+#[tokio::test]
+async fn key_beyond_its_owners_access_is_rejected() {
+    let store = store();
+    let one = node(&store, settings()).await;
+    let accounts = &one.accounts;
+    let user = sign_up(accounts, EMAIL).await;
+    let token = login(accounts, EMAIL).await.token;
+    // This caller predates the memberships, like one from a replica that lags.
+    let owner = check(accounts, &token).await.unwrap();
+    let shop = "shop".parse().unwrap();
+    let blog = "blog".parse().unwrap();
+    accounts.join_space(&user.id, &shop).await.unwrap();
+    accounts
+        .join_space_as_viewer(&user.id, &blog)
+        .await
+        .unwrap();
+    for (spaces, scope, rejection) in [
+        ("shop", Scope::Write, None),
+        ("blog", Scope::Read, None),
+        ("shop blog", Scope::Write, None),
+        ("shop shpo", Scope::Read, Some(r#"spaces is "shpo""#)),
+        ("blog", Scope::Invoke, Some(r#"scopes is "invoke""#)),
+    ] {
+        let new = NewKey {
+            spaces: Some(
+                spaces
+                    .split(' ')
+                    .map(|name| name.parse().unwrap())
+                    .collect(),
+            ),
+            ..new_key(&[scope])
+        };
+        let created = accounts.create_key(&owner, new).await;
+        match rejection {
+            None => assert!(created.is_ok(), "{spaces}"),
+            Some(text) => assert!(created.unwrap_err().to_string().contains(text), "{spaces}"),
+        }
+    }
+    assert_eq!(accounts.keys(&user.id).await.unwrap().len(), 3);
 }

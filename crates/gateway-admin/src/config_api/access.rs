@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use accounts::{Caller, Role, Scope, UserId};
+use accounts::{Accounts, Caller, Role, Scope, UserId};
 use axum::Extension;
 use axum::extract::State;
 use gateway_core::{Error, GatewayState, PathParams, routes};
@@ -26,9 +26,9 @@ struct CallerAccess {
     /// The user's email. Absent for the admin token, and if auth is off.
     #[serde(skip_serializing_if = "Option::is_none")]
     email: Option<String>,
-    /// The spaces that the caller may read, limited to those that contain records or that the caller belongs to.
+    /// The spaces that the caller may read, limited to those that have records, settings or members.
     spaces: BTreeSet<Space>,
-    /// The subset of `spaces` in which the caller is a viewer.
+    /// The subset of `spaces` that the caller cannot change, as a viewer or because its key lacks the scope `write`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     viewer_spaces: BTreeSet<Space>,
 }
@@ -74,19 +74,23 @@ async fn show_access(
     State(shared): State<Arc<GatewayState>>,
     Extension(caller): Extension<Caller>,
 ) -> JsonLine<CallerAccess> {
-    let known = shared
+    let configured = shared.accounts.iter().flat_map(Accounts::configured_spaces);
+    let spaces: BTreeSet<_> = shared
         .catalog()
         .spaces()
         .into_iter()
-        .chain(caller.spaces().cloned());
-    let viewed = caller.spaces().filter(|space| caller.is_viewer(space));
+        .chain(configured)
+        .chain(caller.spaces().cloned())
+        .filter(|space| caller.can_access(space, Scope::Read))
+        .collect();
+    let viewed = spaces
+        .iter()
+        .filter(|space| !caller.can_access(space, Scope::Write));
     JsonLine(CallerAccess {
         viewer_spaces: viewed.cloned().collect(),
         admin: caller.is_admin(),
         email: caller.email().map(str::to_owned),
-        spaces: known
-            .filter(|space| caller.can_access(space, Scope::Read))
-            .collect(),
+        spaces,
     })
 }
 

@@ -62,10 +62,15 @@ async fn viewer_reads_records_without_their_credentials() {
     let users = config(Call::get("/v1/spaces/team/members"), viewer, 200).await;
     assert_eq!(users.json()["viewers"][0]["email"], "stranger@example.com");
 
+    // A key keeps its scopes when its owner is no longer a member.
+    let as_member = format!("/v1/spaces/team/members/{}", scene.stranger.0.id);
+    config(Call::new("PUT", &as_member), OPERATOR, 200).await;
     let key = json!({"name": "k", "scopes": ["read", "write", "invoke"], "spaces": ["team"]});
     let key = Call::post("/api/v1/keys", key.to_string());
     let key = check(ports.functions, key, viewer, 201, "key").await.json();
     let key = key["key"].as_str().unwrap();
+    let as_viewer = as_member.replace("members", "viewers");
+    config(Call::new("PUT", &as_viewer), OPERATOR, 200).await;
     let lambda = "/2015-03-31/functions/f";
     check(ports.functions, Call::get(lambda), key, 200, "read").await;
     check(
@@ -76,4 +81,21 @@ async fn viewer_reads_records_without_their_credentials() {
         "delete",
     )
     .await;
+}
+
+#[tokio::test]
+async fn access_names_read_only_spaces_and_spaces_without_records() {
+    let scene = Scene::start(AuthMode::Required).await;
+    let port = scene.sandbox.addresses.config;
+    let key = scene.key(&[accounts::Scope::Read]).await;
+    let access = check(port, Call::get("/v1/access"), &key, 200, "key").await;
+    let access = access.json();
+    assert_eq!(access["viewerSpaces"], access["spaces"]);
+
+    let path = format!("/v1/spaces/empty/viewers/{}", scene.stranger.0.id);
+    check(port, Call::new("PUT", &path), OPERATOR, 200, "join").await;
+    for (token, is_listed) in [(OPERATOR, true), (key.as_str(), false)] {
+        let access = check(port, Call::get("/v1/access"), token, 200, "access").await;
+        assert_eq!(access.text().contains(r#""empty""#), is_listed);
+    }
 }

@@ -22,8 +22,8 @@ use queue::{DeliveryId, Queue};
 use serde::{Deserialize, Serialize};
 use store::retry::{ContentionError, OUTAGE_BACKOFF};
 use store::{
-    Entry, Error as StoreError, GroupCommit, Precondition, Revision, Store, Transaction, Write,
-    retry_on_conflict,
+    Entry, Error as StoreError, GroupCommit, GroupRead, Precondition, Revision, Store, Transaction,
+    Write, retry_on_conflict,
 };
 use support::clock::now_ms;
 use tokio::sync::Notify;
@@ -41,6 +41,7 @@ mod atomic_enqueue;
 mod backoff;
 mod batch;
 mod cancel;
+mod completions;
 mod context;
 pub(crate) mod conversion;
 mod delayed;
@@ -65,6 +66,7 @@ mod timers;
 pub use accept::{Accepted, EnqueueClaim, IdempotencyKey, NewExecution};
 pub use batch::{TOGETHER_MAX, submit_together};
 pub(crate) use cancel::removal_mark;
+pub use completions::{Completions, Waiter};
 pub use context::JobContext;
 pub use list::Filter;
 pub use maintenance::{Capacity, Usage};
@@ -93,6 +95,8 @@ pub struct Executions {
     store: Arc<dyn Store>,
     /// Batches concurrent updates into shared commits.
     commits: GroupCommit,
+    /// Batches the concurrent reads of clients into shared requests.
+    reads: Arc<GroupRead>,
     recent: Arc<recent::RecentRecords>,
     settings: ExecutionsSettings,
     node_name: Arc<str>,
@@ -275,6 +279,7 @@ impl Executions {
         let groups = Groups::new(Arc::clone(&store), commits.clone(), grouped_bytes_max);
         Self {
             commits,
+            reads: Arc::new(GroupRead::new(Arc::clone(&store))),
             groups: Arc::new(groups),
             deletions: Arc::default(),
             recent: Arc::default(),
@@ -325,12 +330,15 @@ impl Executions {
         space: &Space,
         id: ExecutionId,
     ) -> Result<(Execution, Option<api::ExecutionResult>), Error> {
-        let stored = self.read(space, id).await?;
-        let execution = stored.ok_or_else(|| not_found(space, id))?.record.execution;
+        let record = match self.reads.get(&execution_key(space, id)).await? {
+            Some(entry) => Some(parse(&entry)?),
+            None => self.read(space, id).await?.map(|stored| stored.record),
+        };
+        let execution = record.ok_or_else(|| not_found(space, id))?.execution;
         if !matches!(execution.status, Status::Succeeded | Status::Failed) {
             return Ok((execution, None));
         }
-        let result = self.store.get(&result_key(space, id)).await?;
+        let result = self.reads.get(&result_key(space, id)).await?;
         let result = result.and_then(|entry| entry.decode().ok());
         Ok((execution, result))
     }

@@ -37,7 +37,8 @@ pub use error::{Error, TransitionError};
 pub use event::{ErrorObject, Outcome};
 pub use head::{Head, Status};
 pub use service::{
-    Args, EndHook, EndedWorkflow, Filter, FunctionCaller, Membership, Page, StartOptions, Workflows,
+    Args, EndHook, EndedWorkflow, Filter, FunctionCaller, HEADS_PREFIX, Membership, Page,
+    StartOptions, Workflows,
 };
 #[cfg(feature = "test-util")]
 pub use service::{FixtureSample, WorkflowFixture};

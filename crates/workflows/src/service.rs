@@ -53,6 +53,9 @@ pub use hold::Membership;
 pub use list::{Filter, Page};
 pub use start::StartOptions;
 
+/// The store prefix of all heads. A key continues with the space, a slash and the inverted ID in hexadecimal.
+pub const HEADS_PREFIX: &str = keys::HEADS;
+
 /// After a commit that took this long, the node may have been paused, and another may have taken over.
 const PAUSE_SUSPECTED: Duration = Duration::from_secs(1);
 

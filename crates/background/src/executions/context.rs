@@ -7,7 +7,7 @@ use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
 use queue::Queue;
 use workflows::Workflows;
 
-use super::{DelayTimers, Executions};
+use super::{Completions, DelayTimers, Executions};
 use crate::groups::{self, GroupDispatcher, Groups};
 use crate::node::Node;
 use crate::quota_queue::QuotaQueue;
@@ -19,6 +19,7 @@ pub struct JobContext {
     node: Arc<dyn Node>,
     queue: QuotaQueue,
     executions: Executions,
+    completions: Arc<Completions>,
     workflows: Option<Arc<Workflows>>,
     run_times: Arc<RunTimes>,
     durable_age_max: Option<Duration>,
@@ -27,6 +28,7 @@ pub struct JobContext {
 impl JobContext {
     pub(crate) fn new(node: Arc<dyn Node>, queue: Arc<dyn Queue>, executions: Executions) -> Self {
         Self {
+            completions: Arc::new(Completions::new(Arc::clone(&executions.store))),
             executions: executions.attach(Arc::clone(&node), Arc::clone(&queue)),
             queue: QuotaQueue::new(Arc::clone(&node), queue),
             node,
@@ -65,6 +67,11 @@ impl JobContext {
 
     pub(crate) fn executions(&self) -> &Executions {
         &self.executions
+    }
+
+    /// The executions that the requests to this node wait for.
+    pub fn completions(&self) -> &Arc<Completions> {
+        &self.completions
     }
 
     /// The durations of scheduled runs on this node.

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use protocol::execution::Status;
 use protocol::workflow::Workflow;
 use protocol::{Execution, ExecutionId, FunctionId, Space, api};
+use support::clock::now_ms;
 
 use super::{EXECUTIONS, Error, Executions, PAGE, Record, delayed, execution_id, key_under, parse};
 
@@ -18,6 +19,8 @@ pub struct Filter {
     pub function_id: Option<FunctionId>,
     pub group: Option<String>,
     pub status: Option<Status>,
+    /// Only executions that are, or are not, waiting for their earliest start time.
+    pub is_delayed: Option<bool>,
     /// Accepted at this moment or later, in milliseconds since 1970.
     pub since_ms: Option<u64>,
     /// Only jobs that become a workflow with this name when their group lets them start. They are listed as workflows.
@@ -128,7 +131,7 @@ impl Executions {
 }
 
 impl Filter {
-    /// Whether an execution has the function, group, status and workflow name.
+    /// Whether an execution has the function, group, status, delay and workflow name.
     pub fn accepts(&self, execution: &Execution) -> bool {
         let Self {
             function_id,
@@ -140,8 +143,15 @@ impl Filter {
             .is_none_or(|id| *id == execution.function_id)
             && (self.group.is_none() || self.group == execution.group)
             && status.is_none_or(|status| status == execution.status)
+            && self.accepts_delay(execution)
             && self.workflow_name.as_ref()
                 == execution.workflow.as_ref().map(|workflow| &workflow.name)
+    }
+
+    /// Whether an execution matches [`Filter::is_delayed`].
+    pub fn accepts_delay(&self, execution: &Execution) -> bool {
+        self.is_delayed
+            .is_none_or(|is_delayed| is_delayed == execution.is_delayed(now_ms()))
     }
 }
 

@@ -153,7 +153,7 @@ impl Buffers {
         }
         let index = match kind {
             Kind::Calls | Kind::FailedCalls => OF_THREAD.with(|index| *index),
-            Kind::Lines | Kind::Counts => CALL_SHARDS,
+            _ => CALL_SHARDS,
         };
         &self.shards[index]
     }
@@ -186,6 +186,12 @@ impl Pending {
             });
         }
         batches
+    }
+
+    /// Makes a batch of each record, so that a later record of the same time replaces it in the file.
+    pub(crate) fn into_single_batches(self) -> Vec<Batch> {
+        let records = self.records.chunks(1);
+        records.map(|record| self.batch(record)).collect()
     }
 
     fn batch(&self, records: &[(u64, Range<usize>)]) -> Batch {

@@ -10,6 +10,7 @@ use redb::{
 };
 
 use crate::buffer::Batch;
+use crate::record::Kind;
 
 /// Identifies a time-ordered series by space, function and kind. The names are empty for node-wide records.
 pub(crate) type Series = (String, String, u8);
@@ -43,10 +44,12 @@ pub(crate) type Sizes = BTreeMap<Series, u64>;
 #[derive(Debug, Default)]
 pub(crate) struct Change<'a> {
     pub(crate) removed: Vec<Series>,
-    /// New batches, each with its release and batch number.
+    /// New batches, each with its release and batch number. A batch replaces one with the same time and number.
     pub(crate) added: Vec<(Series, Option<u64>, u64, &'a Batch)>,
     /// Batches up to this time are removed.
     pub(crate) expired_ms: Option<u64>,
+    /// The time from which the age of short-lived counts is measured.
+    pub(crate) retention_ms: u64,
     pub(crate) bytes_max: u64,
 }
 
@@ -126,14 +129,19 @@ impl Tables<'_> {
             let kind = series.2;
             let key = (space, function, kind, batch.last_ms, *number);
             let value = (release.unwrap_or(0), batch.dropped, &batch.records[..]);
-            self.batches.insert(key, value)?;
+            let replaced = self.batches.insert(key, value)?;
+            let freed = replaced.map_or(0, |old| cost(series, old.value().2.len()));
             let bytes = sizes.get(series).copied().unwrap_or(0);
+            let bytes = bytes.saturating_sub(freed);
             self.set_size(sizes, series, bytes + cost(series, batch.records.len()))?;
         }
         if let Some(expired_ms) = change.expired_ms {
             let all: Vec<Series> = sizes.keys().cloned().collect();
             for series in &all {
-                self.remove_oldest(sizes, series, expired_ms, u64::MAX)?;
+                let unneeded_ms = change
+                    .retention_ms
+                    .saturating_sub(Kind::age_ms_max(series.2));
+                self.remove_oldest(sizes, series, expired_ms.max(unneeded_ms), u64::MAX)?;
             }
         }
         while let Some((series, excess)) = largest_over(sizes, change.bytes_max) {

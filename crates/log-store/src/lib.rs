@@ -14,6 +14,7 @@
 mod buffer;
 mod export;
 mod file;
+mod position;
 mod record;
 mod reserve;
 mod salvage;
@@ -24,6 +25,7 @@ mod tests;
 mod writer;
 
 pub use export::{LineBatch, LineSink};
-pub use record::{CALLER_LEFT, Call, FunctionKey, Line};
+pub use position::Position;
+pub use record::{CALLER_LEFT, Call, CountSeries, FunctionKey, Line};
 pub use search::{Filter, FoundCall, FoundLine, SearchResults, StatusFilter};
 pub use store::{Args, Error, Functions, LogStore, SEARCH_TIME_MAX};

@@ -17,6 +17,50 @@ pub(crate) enum Kind {
     /// Separate, so that successful calls do not displace them.
     FailedCalls = 2,
     Counts = 3,
+    MinuteCounts = 4,
+    FiveSecondCounts = 5,
+    Heartbeats = 6,
+}
+
+/// A series whose records are rewritten while their period lasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CountSeries {
+    /// Kept as long as logs.
+    FiveMinutes,
+    /// Kept for an hour.
+    Minutes,
+    /// Kept for five minutes.
+    FiveSeconds,
+    /// Shows whether an earlier process saved all its counts. Kept for an hour.
+    Heartbeats,
+}
+
+impl Kind {
+    pub(crate) fn is_counts(self) -> bool {
+        !matches!(self, Self::Lines | Self::Calls | Self::FailedCalls)
+    }
+
+    /// How long the records of a stored kind are needed, counted from the start of their period.
+    pub(crate) fn age_ms_max(stored: u8) -> u64 {
+        if stored == Self::FiveSecondCounts as u8 {
+            305_000
+        } else if stored == Self::MinuteCounts as u8 || stored == Self::Heartbeats as u8 {
+            3_660_000
+        } else {
+            u64::MAX
+        }
+    }
+}
+
+impl CountSeries {
+    pub(crate) fn kind(self) -> Kind {
+        match self {
+            Self::FiveMinutes => Kind::Counts,
+            Self::Minutes => Kind::MinuteCounts,
+            Self::FiveSeconds => Kind::FiveSecondCounts,
+            Self::Heartbeats => Kind::Heartbeats,
+        }
+    }
 }
 
 /// One line of output.

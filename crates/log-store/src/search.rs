@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use crate::file::{BATCH_SPAN_MS_MAX, BATCHES, SIZES};
-use crate::record::{Call, Kind, Line};
+use crate::file::{BATCH_SPAN_MS_MAX, BATCHES, SIZES, read_sizes};
+use crate::position::Position;
+use crate::record::{Call, FunctionKey, Kind, Line};
 use crate::store::Shared;
 
 mod oldest;
@@ -45,6 +46,9 @@ pub struct Filter {
     /// Only calls of this version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
+    /// Only records before this one, which ended the previous page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<Position>,
     /// The maximum number of records.
     pub limit: usize,
 }
@@ -63,6 +67,9 @@ pub enum StatusFilter {
 pub struct SearchResults<T> {
     /// The newest records that pass the filter, oldest first.
     pub records: Vec<T>,
+    /// The position of each record. Empty from a node of version 0.2, and in a search for the oldest lines.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub positions: Vec<Position>,
     /// Whether older records also match.
     pub is_truncated: bool,
     /// Whether records of any age may be missing: the time ran out, or the disk fails.
@@ -146,17 +153,15 @@ struct Stored<'a> {
     records: &'a [u8],
 }
 
-/// The time of a record, the number of its batch, and its place there.
-type Rank = (u64, u64, usize);
-
 /// The newest records so far, each with its size.
 struct Newest<'a, T> {
     filter: &'a Filter,
     since_ms: u64,
-    records: BTreeMap<Rank, (T, usize)>,
+    until_ms: u64,
+    records: BTreeMap<Position, (T, usize)>,
     bytes: usize,
     /// The newest record that did not fit.
-    cut_at: Option<Rank>,
+    cut_at: Option<Position>,
     dropped: u64,
     has_unreadable: bool,
 }
@@ -181,6 +186,7 @@ impl Filter {
             invocation: None,
             status: None,
             version: None,
+            before: None,
             limit,
         }
     }
@@ -200,7 +206,7 @@ impl Search<'_> {
         let mut newest = Newest::new(filter, self.shared);
         let mut matcher = TextMatcher::new(filter);
         let invocation = filter.invocation.as_deref();
-        let period = (newest.since_ms, filter.until_ms);
+        let period = (newest.since_ms, newest.until_ms);
         let is_whole = self.scan(filter.names(), &[Kind::Lines], period, |batch| {
             if only_earlier && batch.number >= self.shared.first_number {
                 return true;
@@ -209,13 +215,13 @@ impl Search<'_> {
                 return false;
             };
             for (index, line) in lines.iter().enumerate().rev() {
-                let rank = (line.at_ms, batch.number, index);
-                if newest.wants(rank)
+                let position = batch.position(line.at_ms, index);
+                if newest.wants(position)
                     && invocation.is_none_or(|id| line.invocations.contains(&id))
                     && matcher.is_in(line.text)
                 {
                     let bytes = line.text.len() + line.invocations.len() * RECORD_BYTES;
-                    newest.insert(rank, self.found_line(batch, line), bytes);
+                    newest.insert(position, self.found_line(batch, line), bytes);
                 }
             }
             true
@@ -234,21 +240,21 @@ impl Search<'_> {
             Some(StatusFilter::Is(status)) => Some(status),
             _ => None,
         };
-        let period = (newest.since_ms, filter.until_ms);
+        let period = (newest.since_ms, newest.until_ms);
         let is_whole = self.scan(filter.names(), kinds, period, |batch| {
             let Some(calls) = newest.decode::<Call<'_>>(batch) else {
                 return false;
             };
             for (index, call) in calls.iter().enumerate().rev() {
-                let rank = (call.started_at_ms, batch.number, index);
+                let position = batch.position(call.started_at_ms, index);
                 let texts = [call.path, call.error, Some(call.invocation)];
-                if newest.wants(rank)
+                if newest.wants(position)
                     && (status.is_none() || call.status == status)
                     && (filter.version.is_none() || call.version == filter.version)
                     && texts.into_iter().flatten().any(|text| matcher.is_in(text))
                 {
                     let bytes = texts.into_iter().flatten().map(str::len).sum();
-                    newest.insert(rank, self.found_call(batch, call), bytes);
+                    newest.insert(position, self.found_call(batch, call), bytes);
                 }
             }
             true
@@ -264,14 +270,37 @@ impl Search<'_> {
         mut add: impl FnMut(u64, T),
     ) -> Result<bool, redb::Error> {
         self.scan(names, &[Kind::Counts], (since_ms, u64::MAX), |batch| {
-            let records: Vec<(u64, T)> = rmp_serde::from_slice(batch.records).unwrap_or_default();
-            for (at_ms, counts) in records {
+            for (at_ms, counts) in batch.counts() {
                 if at_ms >= since_ms {
                     add(at_ms, counts);
                 }
             }
             true
         })
+    }
+
+    /// Passes the counts of earlier processes to `add`, for all functions and the node. Returns false if the time ran out.
+    pub(crate) fn earlier_counts<T: DeserializeOwned>(
+        &self,
+        kind: Kind,
+        since_ms: u64,
+        mut add: impl FnMut(Option<FunctionKey>, u64, T),
+    ) -> Result<bool, redb::Error> {
+        let mut is_whole = true;
+        let all = read_sizes(self.database)?.into_keys();
+        for (space, id, _) in all.filter(|series| series.2 == kind as u8) {
+            let key: Option<FunctionKey> = space.parse().ok().zip(id.parse().ok());
+            let names = (space.as_str(), Some(id.as_str()));
+            is_whole &= self.scan(names, &[kind], (since_ms, u64::MAX), |batch| {
+                if batch.number != self.shared.first_number {
+                    for (at_ms, counts) in batch.counts() {
+                        add(key.clone(), at_ms, counts);
+                    }
+                }
+                true
+            })?;
+        }
+        Ok(is_whole)
     }
 
     /// Visits the batches that may have records of a period. When `visit` returns false, the older ones of that series are
@@ -358,11 +387,27 @@ impl Search<'_> {
     }
 }
 
+impl Stored<'_> {
+    fn position(&self, at_ms: u64, index: usize) -> Position {
+        Position {
+            at_ms,
+            batch: self.number,
+            index,
+        }
+    }
+
+    fn counts<T: DeserializeOwned>(&self) -> Vec<(u64, T)> {
+        rmp_serde::from_slice(self.records).unwrap_or_default()
+    }
+}
+
 impl<'a, T> Newest<'a, T> {
     fn new(filter: &'a Filter, shared: &Shared) -> Self {
+        let cursor_ms = filter.before.map_or(u64::MAX, |before| before.at_ms);
         Self {
             filter,
             since_ms: filter.since_ms.max(shared.expired_ms()),
+            until_ms: filter.until_ms.min(cursor_ms),
             records: BTreeMap::new(),
             bytes: 0,
             cut_at: None,
@@ -373,10 +418,10 @@ impl<'a, T> Newest<'a, T> {
 
     /// The records of a batch; `None` if it is too old for the result.
     fn decode<'b, R: Deserialize<'b>>(&mut self, batch: &Stored<'b>) -> Option<Vec<R>> {
-        if self.cut_at.is_some_and(|cut| batch.last_ms < cut.0) {
+        if self.cut_at.is_some_and(|cut| batch.last_ms < cut.at_ms) {
             return None;
         }
-        if batch.last_ms <= self.filter.until_ms {
+        if batch.last_ms <= self.until_ms {
             self.dropped += batch.dropped;
         }
         let records = rmp_serde::from_slice::<Vec<R>>(batch.records);
@@ -384,15 +429,19 @@ impl<'a, T> Newest<'a, T> {
         Some(records.unwrap_or_default())
     }
 
-    fn wants(&self, rank: Rank) -> bool {
-        (self.since_ms..=self.filter.until_ms).contains(&rank.0)
-            && self.cut_at.is_none_or(|cut| rank > cut)
+    fn wants(&self, position: Position) -> bool {
+        (self.since_ms..=self.until_ms).contains(&position.at_ms)
+            && self.filter.before.is_none_or(|before| position < before)
+            && self.cut_at.is_none_or(|cut| position > cut)
     }
 
-    fn insert(&mut self, rank: Rank, record: T, bytes: usize) {
+    fn insert(&mut self, position: Position, record: T, bytes: usize) {
         self.bytes += bytes + RECORD_BYTES;
-        self.records.insert(rank, (record, bytes + RECORD_BYTES));
-        while (self.records.len() > self.filter.limit || self.bytes > RESULT_BYTES_MAX)
+        self.records
+            .insert(position, (record, bytes + RECORD_BYTES));
+        // One record always stays, so that a reader makes progress.
+        while self.records.len() > 1
+            && (self.records.len() > self.filter.limit || self.bytes > RESULT_BYTES_MAX)
             && let Some((oldest, (_, bytes))) = self.records.pop_first()
         {
             self.bytes -= bytes;
@@ -401,9 +450,11 @@ impl<'a, T> Newest<'a, T> {
     }
 
     fn finish(self, is_whole: bool) -> SearchResults<T> {
+        let positions = self.records.keys().copied().collect();
         let records = self.records.into_values().map(|(record, _)| record);
         SearchResults {
             records: records.collect(),
+            positions,
             is_truncated: self.cut_at.is_some(),
             is_partial: !is_whole || self.has_unreadable,
             dropped: self.dropped,

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use crate::buffer::{BufferOutcome, Buffers, Key};
 use crate::export::LineSink;
 use crate::file;
-use crate::record::{Call, FunctionKey, Kind, Line};
+use crate::record::{Call, CountSeries, FunctionKey, Kind, Line};
 use crate::search::{Filter, FoundCall, FoundLine, Search, SearchResults};
 use crate::writer::{Request, Writer};
 
@@ -167,14 +167,17 @@ impl LogStore {
         self.add(key, call.started_at_ms, call, is_failure);
     }
 
-    /// Adds the counts of a function, or of the whole node, for a period that began at this time.
-    pub fn add_counts(&self, function: Option<FunctionKey>, at_ms: u64, counts: &impl Serialize) {
-        self.add(
-            (function, Kind::Counts, None),
-            at_ms,
-            &(at_ms, counts),
-            true,
-        );
+    /// Saves the counts of a function, or of the whole node, for a period that began at this time. They replace the counts
+    /// that this process saved for the same time.
+    pub fn set_counts(
+        &self,
+        series: CountSeries,
+        function: Option<FunctionKey>,
+        at_ms: u64,
+        counts: &impl Serialize,
+    ) {
+        let key = (function, series.kind(), None);
+        self.add(key, at_ms, &(at_ms, counts), true);
     }
 
     /// Removes all records of a function.
@@ -265,6 +268,26 @@ impl LogStore {
         searched.await?.0.ok_or(Error::Busy)
     }
 
+    /// Reads the records that earlier processes saved in a series since a time, each with its function and time.
+    ///
+    /// # Errors
+    /// As [`Self::sum_counts`].
+    pub async fn earlier_counts<T: DeserializeOwned + Send + 'static>(
+        &self,
+        series: CountSeries,
+        since_ms: u64,
+    ) -> Result<Vec<(Option<FunctionKey>, u64, T)>, Error> {
+        let searched = self.search(None, move |search| {
+            let mut found = Vec::new();
+            let is_whole =
+                search.earlier_counts(series.kind(), since_ms, |key, at_ms, counts| {
+                    found.push((key, at_ms, counts));
+                })?;
+            Ok(is_whole.then_some(found))
+        });
+        searched.await?.0.ok_or(Error::Busy)
+    }
+
     /// Writes the last records and closes the file. Waits a few seconds at most.
     pub async fn close(&self) {
         let Some(handle) = &self.0 else { return };
@@ -279,7 +302,7 @@ impl LogStore {
         let Some(handle) = &self.0 else { return };
         let kind = key.1;
         match handle.shared.buffers.add(key, at_ms, record, is_important) {
-            BufferOutcome::Kept if kind != Kind::FailedCalls => {}
+            BufferOutcome::Kept if !matches!(kind, Kind::FailedCalls | Kind::Heartbeats) => {}
             BufferOutcome::Kept | BufferOutcome::Filling => handle.request_write(),
             BufferOutcome::Dropped => handle.shared.count_dropped(kind, 1),
         }
@@ -360,6 +383,7 @@ impl Shared {
     }
 
     pub(crate) fn count_dropped(&self, kind: Kind, count: u64) {
+        let kind = if kind.is_counts() { Kind::Counts } else { kind };
         self.dropped[kind as usize].increment(count);
     }
 }

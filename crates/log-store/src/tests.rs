@@ -9,7 +9,9 @@ use tokio::time::Instant;
 use crate::buffer::{Batch, BufferOutcome, Buffers};
 use crate::file::{self, Change, Series};
 use crate::record::Kind;
-use crate::{Args, Call, Filter, FunctionKey, Functions, Line, LogStore, StatusFilter};
+use crate::{
+    Args, Call, CountSeries, Filter, FunctionKey, Functions, Line, LogStore, Position, StatusFilter,
+};
 
 fn start(dir: &Path) -> LogStore {
     start_with_reserve(dir, 0)
@@ -215,10 +217,25 @@ async fn counts_of_node_and_space_are_summed_separately() {
     let dir = tempfile::tempdir().unwrap();
     let now = now_ms();
     let store = start(dir.path());
-    store.add_counts(None, now, &100_u64);
-    store.add_counts(Some(key("shop", "web")), now - 10, &4_u64);
-    store.add_counts(Some(key("shop", "web")), now, &1_u64);
-    store.add_counts(Some(key("shop", "report")), now, &2_u64);
+    store.set_counts(CountSeries::FiveMinutes, None, now, &100_u64);
+    store.set_counts(
+        CountSeries::FiveMinutes,
+        Some(key("shop", "web")),
+        now - 10,
+        &4_u64,
+    );
+    store.set_counts(
+        CountSeries::FiveMinutes,
+        Some(key("shop", "web")),
+        now,
+        &1_u64,
+    );
+    store.set_counts(
+        CountSeries::FiveMinutes,
+        Some(key("shop", "report")),
+        now,
+        &2_u64,
+    );
     for (space, expected) in [(None, 100), (Some(shop().space), 3)] {
         let add = |sum: &mut u64, _: u64, count: u64| *sum += count;
         let sum = store.sum_counts((space, None), now, add).await;
@@ -227,10 +244,93 @@ async fn counts_of_node_and_space_are_summed_separately() {
 }
 
 #[tokio::test]
+async fn counts_replace_those_saved_earlier_by_the_same_process() {
+    let dir = tempfile::tempdir().unwrap();
+    let now = now_ms();
+    let web = Some(key("shop", "web"));
+    let earlier = async |store: &LogStore| {
+        let found = store.earlier_counts::<u64>(CountSeries::Minutes, now);
+        found.await.unwrap()
+    };
+    let store = start(dir.path());
+    store.set_counts(CountSeries::Minutes, web.clone(), now, &1_u64);
+    assert!(earlier(&store).await.is_empty());
+    store.set_counts(CountSeries::Minutes, web.clone(), now, &2_u64);
+    store.set_counts(CountSeries::Minutes, web.clone(), now, &3_u64);
+    store.set_counts(CountSeries::Minutes, None, now, &7_u64);
+    store.set_counts(CountSeries::Minutes, None, now - 1, &8_u64);
+    store.set_counts(CountSeries::FiveSeconds, None, now, &9_u64);
+    store.close().await;
+    let store = start(dir.path());
+    store.set_counts(CountSeries::Minutes, web.clone(), now, &4_u64);
+    assert_eq!(earlier(&store).await, [(None, now, 7), (web, now, 3)]);
+}
+
+#[test]
+fn rewritten_counts_take_space_once_and_expire_early() {
+    let dir = tempfile::tempdir().unwrap();
+    let (database, mut sizes) = file::open(&dir.path().join("logs.redb")).unwrap();
+    let batch = Batch {
+        last_ms: 1_000,
+        records: vec![0; 100],
+        len: 1,
+        dropped: 0,
+    };
+    let kinds = [Kind::Counts, Kind::MinuteCounts, Kind::FiveSecondCounts];
+    let row = |kind: Kind| ((String::new(), String::new(), kind as u8), None, 1, &batch);
+    let write = Change {
+        added: kinds.map(row).into(),
+        bytes_max: u64::MAX,
+        ..Change::default()
+    };
+    file::commit(&database, &mut sizes, &write).unwrap();
+    let first = sizes.clone();
+    file::commit(&database, &mut sizes, &write).unwrap();
+    assert_eq!(sizes, first);
+    for (minutes, series_left) in [(5, 3), (6, 2), (60, 2), (62, 1)] {
+        let sweep = Change {
+            expired_ms: Some(0),
+            retention_ms: minutes * 60_000,
+            bytes_max: u64::MAX,
+            ..Change::default()
+        };
+        file::commit(&database, &mut sizes, &sweep).unwrap();
+        assert_eq!(sizes.len(), series_left, "after {minutes} minutes");
+    }
+}
+
+#[tokio::test]
+async fn pages_have_each_line_of_one_millisecond_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let now = now_ms();
+    let store = start(dir.path());
+    let written: Vec<String> = (0..1_000).map(|row| format!("row {row}")).collect();
+    for text in &written {
+        add_line(&store, key("shop", "web"), now, text);
+    }
+    let mut read = Vec::new();
+    let mut before = None;
+    for page in 1..=10 {
+        let found = store.lines(Filter { before, ..shop() }).await.unwrap();
+        assert_eq!(found.is_truncated, page < 10);
+        before = Some(found.positions[0].to_string().parse::<Position>().unwrap());
+        read.extend(found.records.into_iter().rev().map(|line| line.text));
+        add_line(&store, key("shop", "web"), now, "written between two pages");
+    }
+    read.reverse();
+    assert_eq!(read, written);
+}
+
+#[tokio::test]
 async fn slow_searches_of_one_space_do_not_block_another() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path());
-    store.add_counts(Some(key("shop", "web")), now_ms(), &1_u64);
+    store.set_counts(
+        CountSeries::FiveMinutes,
+        Some(key("shop", "web")),
+        now_ms(),
+        &1_u64,
+    );
     let slow = |gate: Receiver<()>| {
         let add = move |sum: &mut u64, _: u64, count: u64| {
             gate.recv().unwrap_err();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use metrics::Gauge;
 use support::Backoff;
-use support::clock::now_ms;
+use support::clock::{now_ms, retention_ms};
 use support::failure_log::FailureLog;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -178,8 +178,12 @@ impl Writer {
         for (key, pending) in pending {
             let (space, function) = names(&key);
             if self.shared.exists(space, function) {
-                let cut = pending.into_batches(now_ms, &switch_times_ms).into_iter();
-                batches.extend(cut.map(|batch| (key.clone(), batch)));
+                let cut = if key.1.is_counts() {
+                    pending.into_single_batches()
+                } else {
+                    pending.into_batches(now_ms, &switch_times_ms)
+                };
+                batches.extend(cut.into_iter().map(|batch| (key.clone(), batch)));
             }
         }
         batches
@@ -194,6 +198,7 @@ impl Writer {
         let stored_bytes: u64 = self.sizes.values().sum();
         let mut change = Change {
             expired_ms: is_sweep.then(|| self.shared.expired_ms()),
+            retention_ms: retention_ms(),
             bytes_max: self.size_limit.refresh(&self.shared.args, stored_bytes),
             ..Change::default()
         };
@@ -209,9 +214,13 @@ impl Writer {
             let functions = self.shared.functions.get().filter(|_| has_release);
             let release =
                 functions.and_then(|all| all.release(space, function, key.2, batch.last_ms));
-            change
-                .added
-                .push((series, release, self.next_number, batch));
+            // All counts of a process have one number, so that they replace only each other.
+            let number = if key.1.is_counts() {
+                self.shared.first_number
+            } else {
+                self.next_number
+            };
+            change.added.push((series, release, number, batch));
             self.next_number += 1;
         }
         change

@@ -6,10 +6,10 @@ use redb::{ReadableDatabase, ReadableTable};
 use tokio::time::Instant;
 
 use super::{
-    Filter, FoundLine, RECORD_BYTES, RESULT_BYTES_MAX, Rank, Search, SearchResults, Stored,
-    TextMatcher,
+    Filter, FoundLine, RECORD_BYTES, RESULT_BYTES_MAX, Search, SearchResults, Stored, TextMatcher,
 };
 use crate::file::{BATCH_SPAN_MS_MAX, BATCHES};
+use crate::position::Position;
 use crate::record::{Kind, Line};
 
 impl Search<'_> {
@@ -20,6 +20,7 @@ impl Search<'_> {
     ) -> Result<SearchResults<FoundLine>, redb::Error> {
         let mut found = SearchResults {
             records: Vec::new(),
+            positions: Vec::new(),
             is_truncated: false,
             is_partial: false,
             dropped: 0,
@@ -34,17 +35,17 @@ impl Search<'_> {
         let batches = transaction.open_table(BATCHES)?;
         let mut matcher = TextMatcher::new(filter);
         let invocation = filter.invocation.as_deref();
-        let mut oldest: BTreeMap<Rank, (FoundLine, usize)> = BTreeMap::new();
+        let mut oldest: BTreeMap<Position, (FoundLine, usize)> = BTreeMap::new();
         let mut bytes = 0;
         // The oldest line that did not fit.
-        let mut cut_at: Option<Rank> = None;
+        let mut cut_at: Option<Position> = None;
         let kind = Kind::Lines as u8;
         let range =
             (space, id, kind, *period.start(), 0_u64)..=(space, id, kind, u64::MAX, u64::MAX);
         for row in batches.range(range)? {
             let (key, value) = row?;
             let (_, _, _, last_ms, number) = key.value();
-            let end_ms = cut_at.map_or(filter.until_ms, |cut| cut.0);
+            let end_ms = cut_at.map_or(filter.until_ms, |cut| cut.at_ms);
             if last_ms.saturating_sub(BATCH_SPAN_MS_MAX) > end_ms {
                 break;
             }
@@ -69,16 +70,16 @@ impl Search<'_> {
                 continue;
             };
             for (index, line) in lines.iter().enumerate() {
-                let rank = (line.at_ms, number, index);
+                let position = batch.position(line.at_ms, index);
                 let is_wanted = period.contains(&line.at_ms)
-                    && cut_at.is_none_or(|cut| rank < cut)
+                    && cut_at.is_none_or(|cut| position < cut)
                     && invocation.is_none_or(|wanted| line.invocations.contains(&wanted))
                     && matcher.is_in(line.text);
                 if !is_wanted {
                     continue;
                 }
                 let size = line.text.len() + (line.invocations.len() + 1) * RECORD_BYTES;
-                oldest.insert(rank, (self.found_line(&batch, line), size));
+                oldest.insert(position, (self.found_line(&batch, line), size));
                 bytes += size;
                 // One line always stays, so that a reader makes progress.
                 while oldest.len() > 1

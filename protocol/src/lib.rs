@@ -37,6 +37,7 @@ pub mod json;
 pub mod jwt;
 pub mod label;
 pub mod lambda_error;
+pub mod log_replay;
 pub mod media_type;
 mod nearest;
 pub mod one_off;

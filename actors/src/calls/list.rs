@@ -6,7 +6,7 @@ use catalog::{Reader, Registry};
 use log_store::{CALLER_LEFT, Call, Functions, LogStore};
 use protocol::application::Application;
 use protocol::text::truncate_middle;
-use protocol::{Failure, InvocationId, Version};
+use protocol::{Failure, InvocationId, Phases, Version};
 
 use super::FunctionKey;
 use crate::request::Request;
@@ -55,6 +55,7 @@ pub struct CallLogGuard<'a> {
     version: Option<Version>,
     trigger: Trigger<'a>,
     started_us: u64,
+    start_and_run_us: Option<(u64, u64)>,
 }
 
 /// Lets the log store look up functions and releases in the registry.
@@ -86,7 +87,16 @@ impl<'a> CallLogGuard<'a> {
             version: request.version,
             trigger,
             started_us: now_us(),
+            start_and_run_us: None,
         }
+    }
+
+    /// Notes where the call spent its time, unless it failed before that was known.
+    pub fn set_phases(&mut self, phases: &Phases) {
+        let start = [phases.pull, phases.create, phases.start, phases.ready];
+        let start_us: u64 = start.into_iter().flatten().sum();
+        let is_known = phases.queue.is_some() || phases.run.is_some();
+        self.start_and_run_us = is_known.then_some((start_us, phases.run.unwrap_or(0)));
     }
 
     /// Logs the call with its response status and the `node` that ran it.
@@ -132,6 +142,7 @@ impl<'a> CallLogGuard<'a> {
             status,
             error,
             node,
+            start_and_run_us: self.start_and_run_us,
         };
         self.disk.add_call(function, &call);
     }

@@ -179,12 +179,18 @@ async fn invoke_counted(
 
 /// Completes the record of a call. Returns the error if the call failed through no fault of its caller.
 fn log_call(
-    call_log: CallLogGuard<'_>,
+    mut call_log: CallLogGuard<'_>,
     outcome: &Result<CompletedInvocation, Box<FailedInvocation>>,
     has_status_in_body: bool,
 ) -> Option<String> {
     match outcome {
-        Ok(CompletedInvocation { reply, node, .. }) => {
+        Ok(CompletedInvocation {
+            reply,
+            node,
+            phases,
+            ..
+        }) => {
+            call_log.set_phases(phases);
             if let Some(failure) = run_failure(reply, node) {
                 call_log.failed(&failure);
                 return Some(failure.message);
@@ -195,6 +201,7 @@ fn log_call(
             (status >= 500).then(|| format!("the function responded with status {status}"))
         }
         Err(failed) => {
+            call_log.set_phases(&failed.phases);
             call_log.failed(&failed.failure);
             is_server_error(&failed.failure).then(|| failed.failure.message.clone())
         }

@@ -1,7 +1,10 @@
 //! `hearth calls`.
 
+use std::time::Duration;
+
 use clap::Args;
 use protocol::FunctionId;
+use protocol::time::duration_ms;
 
 use crate::api::paths;
 use crate::api::types::CallSummary;
@@ -15,15 +18,26 @@ use crate::options::Options;
 use crate::records::fetch_or_print;
 use crate::table::table;
 
+#[rustfmt::skip]
+const HEADING: [&str; 9] = ["STARTED", "FUNCTION", "VERSION", "RELEASE", "TRIGGER", "STATUS", "DURATION", "INVOCATION", "ERROR"];
+#[rustfmt::skip]
+const SLOW_HEADING: [&str; 11] = [
+    "STARTED", "FUNCTION", "TRIGGER", "STATUS", "DURATION", "WAITED", "STARTUP", "RAN", "NODE", "INVOCATION", "ERROR",
+];
+
 #[derive(Debug, Clone, Args)]
 pub struct CallsArgs {
     /// ID of the function [default: all functions in the space]
     #[arg(value_name = "ID", value_parser = crate::function::function_id)]
     id: Option<FunctionId>,
 
-    /// Filter by outcome: `failed`, or an HTTP status such as `404`
+    /// Filter by outcome: an HTTP status such as `404`, or `failed`, which includes clients that gave up
     #[arg(long, value_name = "STATUS")]
     status: Option<String>,
+
+    /// List only calls that took longer than this, such as `500ms`, and show how long each waited, started and ran
+    #[arg(long, value_name = "DURATION", value_parser = crate::options::duration)]
+    slower_than: Option<Duration>,
 
     /// List only calls of this published version
     #[arg(long, value_name = "N", requires = "id")]
@@ -62,6 +76,10 @@ pub(crate) async fn run(
         ("function", args.id.as_ref().map(ToString::to_string)),
         ("status", args.status.clone()),
         ("version", args.version.map(|number| number.to_string())),
+        (
+            "slowerThanMs",
+            args.slower_than.map(|time| duration_ms(time).to_string()),
+        ),
         ("search", args.search.clone()),
         ("sinceMs", args.since.map(|at_ms| at_ms.to_string())),
         ("untilMs", args.until.map(|at_ms| at_ms.to_string())),
@@ -71,18 +89,12 @@ pub(crate) async fn run(
     let Some(list) = fetch_or_print(options, call, console).await? else {
         return Ok(());
     };
-    let heading = [
-        "STARTED",
-        "FUNCTION",
-        "VERSION",
-        "RELEASE",
-        "TRIGGER",
-        "STATUS",
-        "DURATION",
-        "INVOCATION",
-        "ERROR",
-    ];
-    console.text(&table(heading, list.calls.into_iter().map(row)))?;
+    let calls = list.calls.into_iter();
+    console.text(&if args.slower_than.is_some() {
+        table(SLOW_HEADING, calls.map(slow_row))
+    } else {
+        table(HEADING, calls.map(row))
+    })?;
     let mut warnings = Vec::new();
     if list.truncated {
         warnings.push("there are older calls: raise --limit, or continue with --until".to_owned());
@@ -102,8 +114,6 @@ fn row(call: CallSummary) -> [String; 9] {
         (Some(method), Some(path)) => format!("{method} {path}"),
         _ => call.trigger,
     };
-    let millis = call.duration_us / 1_000;
-    let micros = call.duration_us % 1_000;
     [
         shown_time(call.started_at_ms),
         call.function_id,
@@ -111,15 +121,58 @@ fn row(call: CallSummary) -> [String; 9] {
         call.release.map_or_else(none, |number| number.to_string()),
         trigger,
         call.status.map_or_else(none, |status| status.to_string()),
-        format!("{millis}.{}ms", micros / 100),
+        format_micros(call.duration_us),
         call.invocation_id,
         call.error.unwrap_or_default().replace('\n', " "),
     ]
 }
 
+fn slow_row(call: CallSummary) -> [String; 11] {
+    let phases = [call.waited_us, call.start_us, call.run_us];
+    let [waited, startup, ran] = phases.map(|micros| micros.map_or_default(format_micros));
+    let node = call.node.clone();
+    let [
+        started,
+        function,
+        _,
+        _,
+        trigger,
+        status,
+        duration,
+        invocation,
+        error,
+    ] = row(call);
+    [
+        started, function, trigger, status, duration, waited, startup, ran, node, invocation, error,
+    ]
+}
+
+fn format_micros(micros: u64) -> String {
+    format!("{}.{}ms", micros / 1_000, micros % 1_000 / 100)
+}
+
 #[cfg(test)]
 mod tests {
-    use crate::testing::Server;
+    use crate::testing::{Server, check_ok};
+
+    #[test]
+    fn slow_calls_are_listed_with_their_phases() {
+        let list = r#"{"calls":[
+{"invocationId":"a1","functionId":"web","trigger":"invoke","status":200,"startedAtMs":0,"durationUs":2500000,"waitedUs":400000,"startUs":2000000,"runUs":100000,"node":"n1"},
+{"invocationId":"a2","functionId":"web","trigger":"invoke","status":499,"startedAtMs":0,"durationUs":3000000,"node":"n2"}],
+"truncated":false,"dropped":0,"missingNodes":[]}"#;
+        let server = Server::new(&[("200 OK", &[], list)]);
+        check_ok(
+            &server.run("calls --slower-than 1.5s"),
+            "\
+STARTED                   FUNCTION  TRIGGER  STATUS  DURATION  WAITED   STARTUP   RAN      NODE  INVOCATION  ERROR
+1970-01-01T00:00:00.000Z  web       invoke   200     2500.0ms  400.0ms  2000.0ms  100.0ms  n1    a1          -
+1970-01-01T00:00:00.000Z  web       invoke   499     3000.0ms  -        -         -        n2    a2          -
+",
+        );
+        let line = "GET /v1/spaces/default/calls?slowerThanMs=1500";
+        assert_eq!(server.request().line, line);
+    }
 
     #[test]
     fn calls_are_listed_with_what_is_missing() {

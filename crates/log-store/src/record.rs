@@ -94,8 +94,7 @@ pub struct Call<'a> {
     /// The method of an HTTP request.
     #[serde(borrow)]
     pub method: Option<&'a str>,
-    /// The request path without the query. For the `event` trigger this holds the event type, because after a rollback
-    /// the previous version could not read an additional field.
+    /// The request path without the query, or the event type for the `event` trigger.
     #[serde(borrow)]
     pub path: Option<&'a str>,
     /// The response status, if there was a response.
@@ -105,10 +104,22 @@ pub struct Call<'a> {
     pub error: Option<&'a str>,
     /// The node where it ran or failed; empty if that is not known.
     pub node: &'a str,
+    /// The microseconds that the call spent waiting for a new instance to start, and then running; `None` if unknown.
+    #[serde(default)]
+    pub start_and_run_us: Option<(u64, u64)>,
 }
 
 impl Call<'_> {
     pub(crate) fn is_failure(&self) -> bool {
-        self.error.is_some() || self.status.is_some_and(|status| status >= 500)
+        self.error.is_some() || matches!(self.status, Some(CALLER_LEFT | 500..))
+    }
+
+    /// Splits the duration into the time that the call waited, started and ran.
+    pub(crate) fn phases_us(&self) -> Option<[u64; 3]> {
+        let (start_us, run_us) = self.start_and_run_us?;
+        let run_us = run_us.min(self.duration_us);
+        // The instance may have begun to start before the call arrived.
+        let start_us = start_us.min(self.duration_us - run_us);
+        Some([self.duration_us - start_us - run_us, start_us, run_us])
     }
 }

@@ -49,6 +49,9 @@ pub struct Filter {
     /// Only records before this one, which ended the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Position>,
+    /// Only calls that took longer than this many microseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slower_than_us: Option<u64>,
     /// The maximum number of records.
     pub limit: usize,
 }
@@ -56,7 +59,7 @@ pub struct Filter {
 /// How a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StatusFilter {
-    /// The call failed with an error or a status of 500 or above.
+    /// The call failed with an error or a status of 500 or above, or its caller left.
     Failed,
     /// The call returned this status.
     Is(u16),
@@ -132,6 +135,16 @@ pub struct FoundCall {
     pub started_at_ms: u64,
     /// Microseconds until the response, or until the headers of a streamed response.
     pub duration_us: u64,
+    /// The part of the duration that was neither starting nor running, which is mostly the wait for a free slot. The
+    /// three parts are absent if they are unknown, for example because the caller disconnected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waited_us: Option<u64>,
+    /// The part of the duration in which a new instance started for the call.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_us: Option<u64>,
+    /// The part of the duration in which the function ran.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run_us: Option<u64>,
     /// The node where it ran or failed.
     pub node: String,
 }
@@ -186,6 +199,7 @@ impl Filter {
             invocation: None,
             status: None,
             version: None,
+            slower_than_us: None,
             before: None,
             limit,
         }
@@ -251,6 +265,7 @@ impl Search<'_> {
                 if newest.wants(position)
                     && (status.is_none() || call.status == status)
                     && (filter.version.is_none() || call.version == filter.version)
+                    && filter.slower_than_us.is_none_or(|us| call.duration_us > us)
                     && texts.into_iter().flatten().any(|text| matcher.is_in(text))
                 {
                     let bytes = texts.into_iter().flatten().map(str::len).sum();
@@ -366,6 +381,7 @@ impl Search<'_> {
 
     fn found_call(&self, batch: &Stored<'_>, call: &Call<'_>) -> FoundCall {
         let is_event = call.trigger == "event";
+        let [waited_us, start_us, run_us] = call.phases_us().map_or([None; 3], |us| us.map(Some));
         FoundCall {
             invocation_id: call.invocation.to_owned(),
             function_id: batch.function.to_owned(),
@@ -379,6 +395,9 @@ impl Search<'_> {
             error: call.error.map(str::to_owned),
             started_at_ms: call.started_at_ms,
             duration_us: call.duration_us,
+            waited_us,
+            start_us,
+            run_us,
             node: match call.node {
                 "" => self.shared.args.node.clone(),
                 node => node.to_owned(),

@@ -168,12 +168,61 @@ async fn viewer_search_does_not_match_hidden_text() {
 }
 
 #[tokio::test]
+async fn slow_calls_are_selected_with_phases_that_add_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let now = now_ms();
+    let store = start(dir.path());
+    for (age, duration_us, start_and_run_us) in [
+        (4, 900, Some((300, 100))),
+        (3, 900, Some((5_000, 100))),
+        (2, 900, None),
+        (1, 500, Some((0, 500))),
+    ] {
+        let call = Call {
+            started_at_ms: now - age,
+            duration_us,
+            start_and_run_us,
+            ..Call::default()
+        };
+        store.add_call(key("shop", "web"), &call);
+    }
+    let filter = Filter {
+        slower_than_us: Some(500),
+        limit: 3,
+        ..shop()
+    };
+    let calls = store.calls(filter).await.unwrap().records;
+    let phases = calls
+        .iter()
+        .map(|call| [call.waited_us, call.start_us, call.run_us]);
+    let expected = [
+        [500, 300, 100].map(Some),
+        [0, 800, 100].map(Some),
+        [None; 3],
+    ];
+    assert_eq!(Vec::from_iter(phases), expected);
+}
+
+#[test]
+fn call_without_the_field_for_phases_is_readable() {
+    let stored = (1, 2, "id", (), "http", "GET", "/", 200, (), "n1");
+    let bytes = rmp_serde::to_vec(&stored).unwrap();
+    let call: Call<'_> = rmp_serde::from_slice(&bytes).unwrap();
+    assert_eq!((call.node, call.phases_us()), ("n1", None));
+}
+
+#[tokio::test]
 async fn calls_have_their_release_and_are_selected_by_status() {
     let dir = tempfile::tempdir().unwrap();
     let now = now_ms();
     let store = start(dir.path());
     store.set_functions(Box::new(Registered(now - 2)));
-    for (age, path, status) in [(3, "/a", 200), (2, "/b", 503), (1, "/c", 404)] {
+    for (age, path, status) in [
+        (3, "/a", 200),
+        (2, "/b", 503),
+        (1, "/c", 404),
+        (0, "/d", 499),
+    ] {
         let call = Call {
             started_at_ms: now - age,
             path: Some(path),
@@ -185,8 +234,9 @@ async fn calls_have_their_release_and_are_selected_by_status() {
         store.add_call(key("shop", "deleted"), &call);
     }
     for (status, expected) in [
-        (None, "/a/b/c"),
-        (Some(StatusFilter::Failed), "/b"),
+        (None, "/a/b/c/d"),
+        (Some(StatusFilter::Failed), "/b/d"),
+        (Some(StatusFilter::Is(499)), "/d"),
         (Some(StatusFilter::Is(404)), "/c"),
     ] {
         let calls = store.calls(Filter { status, ..shop() }).await.unwrap();

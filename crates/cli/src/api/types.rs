@@ -73,6 +73,11 @@ pub(crate) struct CallSummary {
     pub(crate) error: Option<String>,
     pub(crate) started_at_ms: u64,
     pub(crate) duration_us: u64,
+    pub(crate) waited_us: Option<u64>,
+    pub(crate) start_us: Option<u64>,
+    pub(crate) run_us: Option<u64>,
+    #[serde(default)]
+    pub(crate) node: String,
 }
 
 #[derive(Deserialize)]

@@ -69,10 +69,12 @@ struct SpaceLogsQuery {
 struct CallsQuery {
     /// Only calls of this function.
     function: Option<FunctionId>,
-    /// An HTTP status, or `failed` for calls with an error or a status of 500 or above.
+    /// An HTTP status, or `failed` for calls with an error or a status of 500 or above, and those whose caller left (499).
     status: Option<String>,
     /// Only calls of this version.
     version: Option<Version>,
+    /// Only calls that took longer than this many milliseconds.
+    slower_than_ms: Option<u64>,
     /// Only calls whose path, error or invocation ID contains this text, ignoring ASCII case.
     search: Option<String>,
     /// Only calls that began from this time on, in milliseconds since 1970.
@@ -227,6 +229,7 @@ async fn list_calls(
     let mut filter = common.into_filter(&caller, space, query.function, CALLS_MAX)?;
     filter.status = query.status.as_deref().map(status_filter).transpose()?;
     filter.version = query.version;
+    filter.slower_than_us = query.slower_than_ms.map(|ms| ms.saturating_mul(1_000));
     if let Some(id) = &filter.function {
         Box::pin(require_known(&shared, &filter.space, id)).await?;
     }

@@ -5,7 +5,7 @@ const METADATA: &str = "metadata.KEY";
 
 /// The parameters that select records on some route. Others only cause a warning, because clients add their own, such
 /// as cache busters.
-const SELECTORS: [&str; 12] = [
+const SELECTORS: [&str; 13] = [
     "space",
     "function",
     "group",
@@ -17,6 +17,7 @@ const SELECTORS: [&str; 12] = [
     "search",
     "sinceMs",
     "untilMs",
+    "slowerThanMs",
     METADATA,
 ];
 

@@ -328,6 +328,10 @@ async fn output_is_streamed_line_by_line() {
         (format!("{logs}?sinceMs=2&untilMs=1"), "sinceMs"),
         ("/v1/spaces/default/logs?limit=0".to_owned(), "limit"),
         ("/v1/spaces/default/calls?status=ok".to_owned(), "status"),
+        (
+            "/v1/spaces/default/calls?slowerThanMs=1s".to_owned(),
+            "slowerThanMs",
+        ),
     ] {
         let answer = sandbox.admin(Call::get(&path)).await;
         assert_eq!(answer.status, 400, "{path}");

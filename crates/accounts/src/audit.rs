@@ -101,8 +101,18 @@ pub struct AuditFilter {
     pub since_ms: Option<u64>,
     /// Only entries before this time.
     pub until_ms: Option<u64>,
+    /// Only entries of the user with this email, in any case.
+    pub email: Option<String>,
     /// `next` of the previous page.
     pub after: Option<String>,
+}
+
+impl AuditFilter {
+    fn accepts(&self, actor: &AuditActor) -> bool {
+        let email = actor.email.as_deref().unwrap_or_default();
+        let wanted = self.email.as_deref();
+        wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(email))
+    }
 }
 
 /// A page of the audit log.
@@ -110,7 +120,7 @@ pub struct AuditFilter {
 pub struct AuditPage {
     /// The entries, newest first.
     pub entries: Vec<AuditEntry>,
-    /// The `after` of the next page.
+    /// The `after` of the next page. In a search by email, earlier pages may be short or empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
@@ -179,11 +189,13 @@ impl AuditLog {
         let ids = since.max(self.retention_cutoff_id())..after.min(until);
         // Flush first, so that a client sees its latest change. Reads may work even if the flush fails.
         self.try_flush().await;
+        // The email is not part of the key, so a search for it compares a whole batch of entries.
+        let compared_max = filter.email.as_ref().map_or(limit, |_| SCAN_PAGE_LEN);
         let stored = match &filter.space {
             Some(space) => {
                 let prefix = entry::prefix_of(Some(space));
                 let start = entry::record_key(Some(space), ids.end);
-                let page = self.0.store.list_page(&prefix, Some(&start), limit);
+                let page = self.0.store.list_page(&prefix, Some(&start), compared_max);
                 page.await?
             }
             None => self.read_all().await?,
@@ -192,13 +204,16 @@ impl AuditLog {
             .filter(|(id, _)| ids.contains(id))
             .collect();
         found.sort_unstable_by_key(|(id, _)| Reverse(*id));
-        found.truncate(limit);
-        let last = found.last().filter(|_| found.len() == limit);
-        let entries = found.iter().filter_map(|(_, stored)| parse(stored));
-        Ok(AuditPage {
-            entries: entries.collect(),
-            next: last.map(|(id, _)| format!("{id:032x}")),
-        })
+        let mut entries = Vec::new();
+        let mut next = None;
+        for (index, (id, stored)) in found.iter().enumerate() {
+            entries.extend(parse(stored).filter(|entry| filter.accepts(&entry.actor)));
+            if entries.len() == limit || index + 1 == compared_max {
+                next = Some(format!("{id:032x}"));
+                break;
+            }
+        }
+        Ok(AuditPage { entries, next })
     }
 
     fn retention_cutoff_id(&self) -> u128 {

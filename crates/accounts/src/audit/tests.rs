@@ -171,3 +171,27 @@ async fn entries_are_selected_and_removed_by_time() {
     let error = parse_id("x").unwrap_err().to_string();
     assert!(error.starts_with(r#"after is "x", expected"#), "{error}");
 }
+
+#[tokio::test]
+async fn search_by_email_continues_past_entries_of_others() {
+    let log = log_of(&store(), 10_000);
+    let ada = member();
+    let record_others = |count: usize| {
+        for _ in 0..count {
+            let mut other = request(&ada, "team", "other", 200);
+            other.annotation.actor = Some(AuditActor::default());
+            log.record(other);
+        }
+    };
+    for (path, others) in [("0", SCAN_PAGE_LEN), ("1", 0), ("2", 3), ("3", 1)] {
+        log.record(request(&ada, "team", path, 200));
+        record_others(others);
+    }
+    for space in ["team", ""] {
+        let filter = AuditFilter {
+            email: Some("A@b.example".to_owned()),
+            ..of_space(space)
+        };
+        assert_eq!(paths(&log, filter).await, ["3", "2", "1", "0"]);
+    }
+}

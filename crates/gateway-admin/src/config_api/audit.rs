@@ -23,6 +23,8 @@ struct AuditQuery {
     since: Option<u64>,
     /// Only entries before this time, in milliseconds since 1970.
     until: Option<u64>,
+    /// Only entries of the user with this email.
+    email: Option<String>,
     /// Only entries after this one: `next` of the previous page.
     after: Option<String>,
     /// The maximum number of entries to return. Defaults to 100.
@@ -83,6 +85,7 @@ async fn list(
         space,
         since_ms: query.since,
         until_ms: query.until,
+        email: query.email,
         after: query.after,
     };
     let page = shared.accounts()?.audit().list(&filter, limit).await?;

@@ -5,7 +5,7 @@ const METADATA: &str = "metadata.KEY";
 
 /// The parameters that select records on some route. Others only cause a warning, because clients add their own, such
 /// as cache busters.
-const SELECTORS: [&str; 13] = [
+const SELECTORS: [&str; 14] = [
     "space",
     "function",
     "group",
@@ -15,6 +15,7 @@ const SELECTORS: [&str; 13] = [
     "code",
     "invocation",
     "search",
+    "email",
     "sinceMs",
     "untilMs",
     "slowerThanMs",

@@ -21,6 +21,7 @@ use store::retry::OUTAGE_BACKOFF;
 use store::{Error as StoreError, Precondition, Revision, Transaction, Write};
 use support::Backoff;
 use support::clock::now_ms;
+use tokio::task::JoinError;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
@@ -29,6 +30,7 @@ use crate::emit::{self, Emission, Emitted, Emitter};
 use crate::key_retention;
 
 mod backlogs;
+mod manual_run;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -159,15 +161,7 @@ impl Emitter {
             }
             emitted.map(|_| ())
         });
-        match task.await {
-            Ok(emitted) => Ok(emitted?),
-            Err(error) => Err(failed(Failure::new(
-                ErrorCode::Internal,
-                Component::Gateway,
-                Effect::Interrupted,
-                format!("queueing the event failed: {error}"),
-            ))),
-        }
+        Ok(task.await.map_err(|error| task_failed(&error))??)
     }
 
     /// The functions that subscribe to the events. Filters are not applied.
@@ -369,6 +363,15 @@ impl OwnedEmission {
 
 fn failed(failure: Failure) -> Error {
     Error::NotEmitted(failure.into())
+}
+
+fn task_failed(error: &JoinError) -> Error {
+    failed(Failure::new(
+        ErrorCode::Internal,
+        Component::Gateway,
+        Effect::Interrupted,
+        format!("queueing the event failed: {error}"),
+    ))
 }
 
 /// Converts a store error. Nothing has been queued yet, so a retry is always safe.

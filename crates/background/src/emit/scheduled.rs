@@ -17,8 +17,18 @@ const PATH: &str = "/";
 impl Fire for Emitter {
     /// Queues the event of a slot: for the function of its schedule, or for subscribers like a client's event.
     async fn fire(&self, slot: &Slot) -> Result<SlotOutcome, Failure> {
-        let schedule = &slot.schedule;
-        let deliveries = self.deliveries(slot)?;
+        let deliveries = self.run_deliveries(&slot.schedule, slot.slot_ms, slot.slot_ms)?;
+        self.queue_run(&slot.schedule, deliveries).await
+    }
+}
+
+impl Emitter {
+    /// Queues the deliveries of a run, unless the schedule skips overlapping runs and one is unfinished.
+    pub(crate) async fn queue_run(
+        &self,
+        schedule: &ScheduleRecord,
+        deliveries: Vec<Delivery>,
+    ) -> Result<SlotOutcome, Failure> {
         let is_exclusive = schedule.skips_overlap() && schedule.function_id.is_some();
         let run = deliveries.first().filter(|_| is_exclusive).cloned();
         if let Some(run) = &run
@@ -34,12 +44,15 @@ impl Fire for Emitter {
         }
         accepted.map(|()| SlotOutcome::Queued)
     }
-}
 
-impl Emitter {
-    fn deliveries(&self, slot: &Slot) -> Result<Vec<Delivery>, Failure> {
-        let Slot { schedule, slot_ms } = slot;
-        let event = event_of(schedule, *slot_ms);
+    /// Builds the deliveries of a run that is due at `due_ms`. Their IDs are derived from the run's `number`.
+    pub(crate) fn run_deliveries(
+        &self,
+        schedule: &ScheduleRecord,
+        number: u64,
+        due_ms: u64,
+    ) -> Result<Vec<Delivery>, Failure> {
+        let event = event_of(schedule, number, due_ms);
         let mut deliveries = match &schedule.function_id {
             Some(function_id) => vec![delivery_to(function_id, schedule, &event)],
             None => self.internal_deliveries(&schedule.space, &event, PATH)?,
@@ -47,7 +60,7 @@ impl Emitter {
         for delivery in &mut deliveries {
             // A repeated attempt derives the same id, so that a queue recognizes a delivery that it still has.
             if let Origin::Subscription(subscription_id) = &delivery.origin {
-                let name = schedule.derive_slot_id(*slot_ms, subscription_id.as_str());
+                let name = schedule.derive_slot_id(number, subscription_id.as_str());
                 delivery.id = DeliveryId::from_bytes(name);
             }
         }
@@ -55,12 +68,12 @@ impl Emitter {
     }
 }
 
-/// Builds the event of a slot: its time is when the slot was due, its source the schedule.
-fn event_of(schedule: &ScheduleRecord, slot_ms: u64) -> Event {
+/// Builds the event of a run: its time is when the run was due, its source the schedule.
+fn event_of(schedule: &ScheduleRecord, number: u64, due_ms: u64) -> Event {
     let ScheduleRecord {
         space, schedule_id, ..
     } = schedule;
-    let time = event::rfc3339(slot_ms);
+    let time = event::rfc3339(due_ms);
     let source = format!("/v1/spaces/{space}/schedules/{schedule_id}");
     let event = match &schedule.data {
         Some(data) => {
@@ -79,7 +92,7 @@ fn event_of(schedule: &ScheduleRecord, slot_ms: u64) -> Event {
         }
     };
     Event {
-        id: schedule.event_id(slot_ms),
+        id: schedule.event_id(number),
         attributes: event::Attributes {
             time: Some(time),
             ..event.attributes

@@ -81,6 +81,7 @@ pub struct Parser {
     /// Whether the 1xx responses so far left the connection reusable.
     is_kept: bool,
     allows_upgrade: bool,
+    is_stoppable: bool,
 }
 
 #[derive(Debug)]
@@ -100,6 +101,7 @@ pub struct Head {
     headers: Headers,
     /// Whether the server allows the connection to be reused.
     pub is_kept: bool,
+    is_stoppable: bool,
     kept_for: Option<Duration>,
     retry_hints: Option<Box<RetryHints>>,
 }
@@ -118,7 +120,13 @@ impl Parser {
             state: State::Head { seen: 0 },
             is_kept: true,
             allows_upgrade: false,
+            is_stoppable: false,
         }
+    }
+
+    /// Whether the server has declared in an interim response that it understands the stop signal for this request.
+    pub fn is_stoppable(&self) -> bool {
+        self.is_stoppable
     }
 
     /// Treats status 101 as a final response whose body is the rest of the stream.
@@ -135,6 +143,7 @@ impl Parser {
                 // An interim answer like `100 Continue`, which the final one follows.
                 Some((head, _)) if matches!(head.status, 100 | 102..200) => {
                     self.is_kept &= head.is_kept;
+                    self.is_stoppable |= head.is_stoppable;
                     *seen = 0;
                 }
                 Some((mut head, framing)) => {
@@ -273,6 +282,7 @@ fn read_head(
         content_type: None,
         headers: Headers::default(),
         is_kept: is_http_11,
+        is_stoppable: false,
         kept_for: None,
         retry_hints: None,
     };
@@ -302,6 +312,8 @@ fn read_head(
             }
         } else if is("keep-alive") {
             head.kept_for = keep_alive(field.value);
+        } else if head.status == 102 {
+            head.is_stoppable |= is("x-hearth-stoppable") && field.value == b"true";
         } else if head.status >= 300 {
             RetryHints::read(&mut head.retry_hints, field);
         }

@@ -355,3 +355,18 @@ fn answer_to_head_has_no_body() {
         assert_eq!(has_length, fields.starts_with("content-length"));
     }
 }
+
+#[test]
+fn only_status_102_with_the_header_declares_the_stop_signal() {
+    for (head, expected) in [
+        ("102 Processing\r\nX-Hearth-Stoppable: true", true),
+        ("102 Processing", false),
+        ("102 Processing\r\nx-hearth-stoppable: false", false),
+        ("103 Early Hints\r\nx-hearth-stoppable: true", false),
+    ] {
+        let mut parser = Parser::new(OPTIONS);
+        let mut buffer = BytesMut::from(format!("HTTP/1.1 {head}\r\n\r\n").as_str());
+        assert_eq!(parser.take(&mut buffer), Ok(None));
+        assert_eq!(parser.is_stoppable(), expected, "{head}");
+    }
+}

@@ -8,8 +8,10 @@ use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::TcpStream;
+use tokio::sync::SetOnce;
 use tokio::time::{Duration, Instant};
 
+use super::Content;
 use crate::Timer;
 use crate::answer::{self, Answer, AnswerOptions, Parser, RemainingBody};
 
@@ -143,14 +145,14 @@ impl Connection {
     pub(super) async fn exchange(
         &mut self,
         head: impl FnOnce(&mut Vec<u8>),
-        payload: &Bytes,
+        content: &Content<'_>,
         options: AnswerOptions,
     ) -> Result<(Answer, bool), Error> {
-        self.payload_len = payload.len();
+        let whole_payload = content.payload;
+        self.payload_len = whole_payload.len();
         self.request.clear();
         head(&mut self.request);
-        let whole_payload = payload;
-        let mut payload: &[u8] = payload;
+        let mut payload: &[u8] = whole_payload;
         if payload.len() <= COPY_BYTES_MAX {
             self.request.extend_from_slice(payload);
             payload = &[];
@@ -177,7 +179,7 @@ impl Connection {
             }
         }
         self.is_sent = sent == request_len;
-        let answer = self.receive(&mut parser).await?;
+        let answer = self.receive(&mut parser, content.stoppable).await?;
         let is_kept = allows_reuse(&answer, whole_payload) && sent == request_len;
         let is_reusable = is_kept && (answer.rest.is_some() || self.is_reusable(answer.kept_for));
         if is_reusable && (options.is_of_head || answer::has_no_body(answer.status)) {
@@ -308,9 +310,17 @@ impl Connection {
         }
     }
 
-    async fn receive(&mut self, parser: &mut Parser) -> Result<Answer, Error> {
+    async fn receive(
+        &mut self,
+        parser: &mut Parser,
+        stoppable: Option<&SetOnce<()>>,
+    ) -> Result<Answer, Error> {
         let mut is_acknowledged = false;
         loop {
+            if let Some(stoppable) = stoppable.filter(|_| parser.is_stoppable()) {
+                // An error means that it is set already.
+                let _ = stoppable.set(());
+            }
             self.reserve();
             let count = self.stream.read_buf(&mut self.read).await;
             if count.map_err(broken)? == 0 {

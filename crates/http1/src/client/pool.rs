@@ -8,6 +8,7 @@ use bytes::Bytes;
 use nix::errno::Errno;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
+use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
 
 use super::large_payloads::{LARGE_BYTES_MIN, LargePayloads};
@@ -44,6 +45,8 @@ pub struct Content<'a> {
     pub payload: &'a Bytes,
     /// Whether the request's method is safe to repeat (RFC 9110, section 9.2.2).
     pub is_idempotent: bool,
+    /// Set as soon as the server declares that it understands the stop signal for this request.
+    pub stoppable: Option<&'a SetOnce<()>>,
 }
 
 impl<'a> Content<'a> {
@@ -53,6 +56,7 @@ impl<'a> Content<'a> {
         Self {
             payload: &invocation.payload,
             is_idempotent: call.is_some_and(protocol::invocation::Call::is_idempotent),
+            stoppable: None,
         }
     }
 }
@@ -177,7 +181,7 @@ impl Pool {
             };
             let outcome = {
                 let connection = in_use.connection.insert(connection);
-                let exchange = pin!(connection.exchange(&head, content.payload, options));
+                let exchange = pin!(connection.exchange(&head, &content, options));
                 timer.limit(bounds.until, exchange).await
             };
             let mut connection = in_use.connection.take().expect("it was inserted above");

@@ -47,6 +47,7 @@ async fn send(
     let content = Content {
         payload: &Bytes::from(payload),
         is_idempotent,
+        stoppable: None,
     };
     let connect = || TcpStream::connect(address);
     let options = AnswerOptions::default();
@@ -168,6 +169,7 @@ async fn one_broken_connection_ends_the_reuse_after_large_payloads() {
     let content = Content {
         payload: &Bytes::new(),
         is_idempotent: false,
+        stoppable: None,
     };
     let bounds = RequestTimeouts {
         began,

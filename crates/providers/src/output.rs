@@ -1,6 +1,7 @@
 //! Captures each function's stdout and stderr in a bounded buffer that can be followed live. The node adds lines that
 //! explain why an instance or invocation stopped. Recent lines stay in memory, and all lines go to the log store.
 
+mod call_mark;
 mod crashes;
 mod instance_log;
 mod pace;
@@ -46,7 +47,7 @@ pub struct Line {
     pub stream: String,
     /// The instance that wrote it.
     pub instance: String,
-    /// The invocations that ran on the instance then: one at concurrency 1, all that overlap otherwise.
+    /// The invocation that wrote it, if the program marked the line. Otherwise, all that were running on the instance.
     pub invocations: Vec<String>,
     /// The text, without its line end.
     pub text: String,

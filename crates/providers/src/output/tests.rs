@@ -61,6 +61,32 @@ async fn pieces_become_lines_tagged_with_stream_and_invocation() {
 }
 
 #[tokio::test]
+async fn marked_line_belongs_to_one_invocation_and_loses_its_mark() {
+    let outputs = outputs(10_000, 100_000);
+    let function = function("f");
+    let running = Arc::new(RunningInvocations::default());
+    let mut writer = Writer::new(&outputs, &function, "i1", Arc::clone(&running));
+    let ids: [InvocationId; 2] = ["one", "two"].map(|id| id.parse().unwrap());
+    let _runs = ids.each_ref().map(|id| running.enter(id));
+    let output =
+        "\x1b_hearth:two\x1b\\0123456789abcdef\nunmarked\n\x1b_hearth:one\x1b\\0123456789abcdefg\n";
+    for piece in output.as_bytes().chunks(5) {
+        writer.write(Stream::Stdout, piece, None);
+    }
+    let lines = read_lines(&outputs, &function);
+    assert_eq!(
+        texts(&lines),
+        ["0123456789abcdef", "unmarked", "0123456789abcdef [cut]"]
+    );
+    let invocations = Vec::from_iter(lines.iter().map(|line| line.invocations.join(" ")));
+    assert_eq!(invocations, ["two", "one two", "one"]);
+    assert_eq!(
+        writer.tail(),
+        "0123456789abcdef\nunmarked\n0123456789abcdefg"
+    );
+}
+
+#[tokio::test]
 async fn a_long_line_is_cut_and_says_so() {
     let outputs = outputs(10_000, 100_000);
     let function = function("f");

@@ -7,7 +7,7 @@ use protocol::Function;
 use tokio::time::Instant;
 
 use super::pace::{Pace, Pause};
-use super::{InstanceLog, Outputs, RunningInvocations, now_us};
+use super::{InstanceLog, Outputs, RunningInvocations, call_mark, now_us};
 
 /// Where a line came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,7 +123,9 @@ impl Writer {
     /// Writes a slice of output. `at_us` is the time when the instance wrote it, if known.
     pub fn write(&mut self, stream: Stream, piece: &[u8], at_us: Option<u64>) -> Pause {
         let at_us = at_us.unwrap_or_else(now_us);
+        // The mark does not count towards the limit of a line.
         let line_bytes_max = self.log.outputs.shared.line_bytes_max;
+        let marked_bytes_max = line_bytes_max.saturating_add(call_mark::BYTES_MAX);
         let mut cost = piece.len().max(Self::SLICE_BYTES);
         self.append_tail(piece);
         self.renew_window();
@@ -137,7 +139,7 @@ impl Writer {
             if partial.text.is_empty() {
                 partial.at_us = at_us;
             }
-            let room = line_bytes_max - partial.text.len();
+            let room = marked_bytes_max - partial.text.len();
             partial.is_cut |= text.len() > room;
             partial
                 .text
@@ -163,7 +165,13 @@ impl Writer {
     /// Returns the tail of the output, for error messages.
     pub fn tail(&self) -> String {
         let start = self.tail.len().saturating_sub(TAIL_BYTES_MAX);
-        let text = String::from_utf8_lossy(&self.tail[start..]);
+        let mut unmarked = Vec::new();
+        for line in self.tail[start..].split_inclusive(|byte| *byte == b'\n') {
+            let mut line = line.to_vec();
+            call_mark::remove(&mut line);
+            unmarked.append(&mut line);
+        }
+        let text = String::from_utf8_lossy(&unmarked);
         let mut lines: Vec<&str> = text.lines().collect();
         if start > 0 && lines.len() > 1 {
             // The first line may be truncated.
@@ -212,7 +220,11 @@ impl Writer {
 
     /// Returns the cost of the line.
     fn end_line(&mut self, stream: Stream) -> usize {
-        let partial = std::mem::take(self.partial(stream));
+        let mut partial = std::mem::take(self.partial(stream));
+        let marked = call_mark::remove(&mut partial.text);
+        let line_bytes_max = self.log.outputs.shared.line_bytes_max;
+        partial.is_cut |= partial.text.len() > line_bytes_max;
+        partial.text.truncate(line_bytes_max);
         let mut text = String::from_utf8_lossy(&partial.text).into_owned();
         if text.ends_with('\r') {
             text.pop();
@@ -228,7 +240,10 @@ impl Writer {
             self.window.left_out += 1;
             text.len()
         } else {
-            let invocations = self.log.invocations_at(partial.at_us);
+            let invocations = match marked {
+                Some(id) => vec![id.to_string()],
+                None => self.log.invocations_at(partial.at_us),
+            };
             self.log.add(partial.at_us, stream, &invocations, &text)
         };
         LINE_COST + bytes * LINE_BYTE_COST

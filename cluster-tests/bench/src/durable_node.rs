@@ -1,4 +1,4 @@
-//! One node with default settings whose store is on a real disk, for the rows that depend on the cost of a commit.
+//! A node with default settings whose store is on a real disk, for the rows that depend on the cost of a commit.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ pub(super) struct DurableNode {
     pub(super) sandbox: Sandbox,
     pub(super) etcd: Option<Etcd>,
     _ports: Ports,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 impl DurableNode {
@@ -44,8 +44,21 @@ impl DurableNode {
             sandbox: Box::pin(builder.node(options).start()).await,
             etcd,
             _ports: ports,
-            _directory: directory,
+            directory,
         })
+    }
+
+    /// Adds nodes on the same etcd, and waits until all know each other.
+    pub(super) async fn add_peers(&self, count: usize, binary: Option<&Path>) {
+        for number in 0..count {
+            self.sandbox.add_node(NodeOptions {
+                data_dir: Some(self.directory.path().join(format!("peer-{number}"))),
+                store_url: self.etcd.as_ref().map(Etcd::url),
+                binary: binary.map(Path::to_owned),
+                ..NodeOptions::default()
+            });
+        }
+        self.sandbox.wait_settled().await;
     }
 }
 

@@ -33,7 +33,7 @@ const NO_GROUPS: Reference = Reference::Own("no groups");
 
 /// In the order of the table and the chart.
 #[rustfmt::skip]
-pub(super) static HEADLINES: [Headline; 44] = [
+pub(super) static HEADLINES: [Headline; 46] = [
     row("main_traefik_c64_rps", "Main job: throughput", TRAEFIK).target(AtLeast(1.5)),
     row("main_traefik_paced_p50", "Main job: p50 at half load", TRAEFIK),
     row("main_traefik_paced_p99", "Main job: p99 at half load", TRAEFIK),
@@ -71,6 +71,8 @@ pub(super) static HEADLINES: [Headline; 44] = [
     row("overload_neighbour_failed", "Failed calls beside a hanging function", Reference::None).target(AtMost(0.0)),
     row("jobs_etcd_rps", "Empty jobs, etcd: throughput", BULLMQ).target(AtLeast(0.9)),
     row("jobs_etcd_200ms_rps", "Jobs of 200 ms, etcd: throughput", BULLMQ).target(AtLeast(0.95)),
+    row("jobs_etcd_result_ms", "Empty job, etcd: from enqueue to result", BULLMQ).target(AtMost(2.0)),
+    row("batch_600_slots_s", "3,000 jobs of 1 s on 600 slots", Reference::Own("ideal")).target(AtMost(1.3)),
     row("jobs_etcd_groups_rps", "Jobs in 1,000 groups, etcd", NO_GROUPS),
     row("jobs_embedded_groups_rps", "Jobs in 1,000 groups, embedded", NO_GROUPS),
     row("group_backlog_etcd_rps", "One group with 50,000 waiting jobs, etcd", Reference::None),

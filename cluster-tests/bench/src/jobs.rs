@@ -23,15 +23,20 @@ use super::report::{Report, Row};
 use super::selection::Selection;
 use super::{median, processor_time, progress};
 
-/// The rows of one store.
-struct Store {
-    rate: &'static str,
-    processor_time: &'static str,
-    commits: &'static str,
-    batch_rate: &'static str,
-    groups_rate: &'static str,
-    slow_rate: &'static str,
-    is_etcd: bool,
+/// Where Hearth keeps its records and its queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Store {
+    Embedded,
+    Etcd,
+}
+
+/// What runs the jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum System {
+    Hearth(Store),
+    /// The binary of `--against`.
+    OtherBuild(Store),
+    BullMq,
 }
 
 /// How jobs are submitted, and how long they take.
@@ -40,56 +45,58 @@ enum Mode {
     Single,
     /// In batches of 1,000.
     Batches,
+    /// The same, with an idempotency key for each job.
+    KeyedBatches,
     /// Singly, in 1,000 groups, each of which runs one job at a time.
     Groups,
     /// Singly, and the webhook takes 200 ms for each.
     Slow,
+    /// One producer waits for each job's result before it submits the next.
+    Awaited,
 }
 
-/// The runs of one system in one mode.
-struct Series {
-    /// `None` for BullMQ.
-    store: Option<&'static Store>,
+/// What a row shows.
+#[derive(Debug, Clone, Copy)]
+enum Figure {
+    Rate,
+    ProcessorTime,
+    Commits,
+    Latency,
+}
+
+/// What a row compares Hearth with, unless that is another build.
+#[derive(Debug, Clone, Copy)]
+enum Reference {
+    None,
+    BullMq,
+    /// Hearth in another mode.
+    Own(Mode),
+}
+
+/// One row of the report.
+#[derive(Debug)]
+struct Measurement {
+    name: String,
+    store: Store,
     mode: Mode,
-    samples: Vec<Sample>,
+    figure: Figure,
+    reference: Reference,
 }
 
-static STORES: [Store; 2] = [EMBEDDED, ETCD];
+/// One system in one mode.
+type Side = (System, Mode);
 
-const EMBEDDED: Store = Store {
-    rate: "jobs_embedded_rps",
-    processor_time: "jobs_embedded_cpu_us",
-    commits: "jobs_embedded_commits",
-    batch_rate: "jobs_embedded_batch_rps",
-    groups_rate: "jobs_embedded_groups_rps",
-    slow_rate: "jobs_embedded_200ms_rps",
-    is_etcd: false,
-};
-
-const ETCD: Store = Store {
-    rate: "jobs_etcd_rps",
-    processor_time: "jobs_etcd_cpu_us",
-    commits: "jobs_etcd_commits",
-    batch_rate: "jobs_etcd_batch_rps",
-    groups_rate: "jobs_etcd_groups_rps",
-    slow_rate: "jobs_etcd_200ms_rps",
-    is_etcd: true,
-};
-
-/// The rows of this part.
-pub(super) const NAMES: [&str; 12] = [
-    EMBEDDED.rate,
-    EMBEDDED.processor_time,
-    EMBEDDED.commits,
-    EMBEDDED.batch_rate,
-    EMBEDDED.groups_rate,
-    EMBEDDED.slow_rate,
-    ETCD.rate,
-    ETCD.processor_time,
-    ETCD.commits,
-    ETCD.batch_rate,
-    ETCD.groups_rate,
-    ETCD.slow_rate,
+/// The rows of each store, by the end of their names.
+#[rustfmt::skip]
+const ROWS: [(&str, Mode, Figure, Reference); 8] = [
+    ("rps", Mode::Single, Figure::Rate, Reference::BullMq),
+    ("cpu_us", Mode::Single, Figure::ProcessorTime, Reference::BullMq),
+    ("commits", Mode::Single, Figure::Commits, Reference::None),
+    ("batch_rps", Mode::Batches, Figure::Rate, Reference::BullMq),
+    ("batch_keys_cpu_us", Mode::KeyedBatches, Figure::ProcessorTime, Reference::Own(Mode::Batches)),
+    ("groups_rps", Mode::Groups, Figure::Rate, Reference::Own(Mode::Single)),
+    ("200ms_rps", Mode::Slow, Figure::Rate, Reference::BullMq),
+    ("result_ms", Mode::Awaited, Figure::Latency, Reference::BullMq),
 ];
 
 /// The number of producers of single jobs.
@@ -106,6 +113,9 @@ const JOBS_PER_MILLISECOND: u32 = 10;
 
 /// A run of slow jobs has one for this many jobs of the other runs.
 const JOBS_PER_SLOW_JOB: u32 = 5;
+
+/// The same for a run in which each result is awaited.
+const JOBS_PER_AWAITED_JOB: u32 = 20;
 
 /// How long the jobs of a run may take.
 const FINISHED_WITHIN: Duration = Duration::from_mins(5);
@@ -133,6 +143,11 @@ struct Producers {
     _child: Child,
 }
 
+/// The rows of this part.
+pub(super) fn names() -> Vec<String> {
+    measurements().map(|measurement| measurement.name).collect()
+}
+
 pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyhow::Result<()> {
     progress("jobs that post to a webhook, beside BullMQ");
     let logs = tempfile::tempdir()?;
@@ -141,103 +156,97 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
         jobs: u32::try_from(selection.length.as_millis())? * JOBS_PER_MILLISECOND,
         webhook: Upstream::start(logs.path(), &ports).await?,
     };
-    let mut all = select(selection);
-    let count = all.len();
-    for round in 0..selection.rounds {
-        for turn in 0..count {
-            let series = &mut all[(round + turn) % count];
-            let sample = match series.store {
-                Some(store) => Box::pin(workload.run_hearth(store, series.mode)).await?,
-                None => workload.run_bullmq(series.mode).await?,
-            };
-            series.samples.push(sample);
-        }
-    }
-    for store in &STORES {
-        for row in store.rows(&all) {
-            if selection.wants(&row.name) {
-                report.row(row);
+    let wanted = Vec::from_iter(measurements().filter(|each| selection.wants(&each.name)));
+    let against = selection.against.as_deref();
+    let mut series: Vec<(Side, Vec<Sample>)> = Vec::new();
+    for measurement in &wanted {
+        let (ours, reference) = measurement.sides(against.is_some());
+        for side in std::iter::once(ours).chain(reference) {
+            if series.iter().all(|(other, _)| *other != side) {
+                series.push((side, Vec::new()));
             }
         }
+    }
+    let count = series.len();
+    for round in 0..selection.rounds {
+        for turn in 0..count {
+            let ((system, mode), samples) = &mut series[(round + turn) % count];
+            let mode = *mode;
+            samples.push(match *system {
+                System::Hearth(store) => Box::pin(workload.run_hearth(store, mode, None)).await?,
+                System::OtherBuild(store) => {
+                    Box::pin(workload.run_hearth(store, mode, against)).await?
+                }
+                System::BullMq => workload.run_bullmq(mode).await?,
+            });
+        }
+    }
+    for measurement in &wanted {
+        report.row(measurement.row(&series, against.is_some()));
     }
     Ok(())
 }
 
-/// The series that the selected rows compare.
-fn select(selection: &Selection) -> Vec<Series> {
-    let mut candidates = Vec::new();
-    let mut wants_single = false;
-    let mut wants_batches = false;
-    let mut wants_slow = false;
-    for store in &STORES {
-        let single = selection.wants_any(&[store.rate, store.processor_time, store.commits]);
-        let batches = selection.wants(store.batch_rate);
-        let groups = selection.wants(store.groups_rate);
-        let slow = selection.wants(store.slow_rate);
-        candidates.push((Some(store), Mode::Single, single || groups));
-        candidates.push((Some(store), Mode::Batches, batches));
-        candidates.push((Some(store), Mode::Groups, groups));
-        candidates.push((Some(store), Mode::Slow, slow));
-        wants_single |= single;
-        wants_batches |= batches;
-        wants_slow |= slow;
-    }
-    candidates.push((None, Mode::Single, wants_single));
-    candidates.push((None, Mode::Batches, wants_batches));
-    candidates.push((None, Mode::Slow, wants_slow));
-    candidates
-        .into_iter()
-        .filter(|(.., is_wanted)| *is_wanted)
-        .map(|(store, mode, _)| Series {
+fn measurements() -> impl Iterator<Item = Measurement> {
+    let stores = [(Store::Embedded, "embedded"), (Store::Etcd, "etcd")];
+    stores.into_iter().flat_map(|(store, store_name)| {
+        ROWS.map(|(suffix, mode, figure, reference)| Measurement {
+            name: format!("jobs_{store_name}_{suffix}"),
             store,
             mode,
-            samples: Vec::new(),
+            figure,
+            reference,
         })
-        .collect()
+    })
 }
 
-impl Store {
-    /// The rows whose series were measured.
-    fn rows(&self, all: &[Series]) -> Vec<Row> {
-        let find = |is_etcd: Option<bool>, mode: Mode| {
-            let series = all.iter().find(|series| {
-                series.mode == mode && series.store.map(|store| store.is_etcd) == is_etcd
-            });
-            series.map(|series| series.samples.as_slice())
+impl Measurement {
+    /// Hearth's side, and the one that it is compared with.
+    fn sides(&self, is_against_build: bool) -> (Side, Option<Side>) {
+        let hearth = System::Hearth(self.store);
+        let reference = match self.reference {
+            _ if is_against_build => Some((System::OtherBuild(self.store), self.mode)),
+            Reference::None => None,
+            Reference::BullMq => Some((System::BullMq, self.mode)),
+            Reference::Own(mode) => Some((hearth, mode)),
         };
-        let own = Some(self.is_etcd);
-        let single = find(own, Mode::Single);
-        let bullmq = find(None, Mode::Single);
-        let batches = find(own, Mode::Batches).zip(find(None, Mode::Batches));
-        let groups = find(own, Mode::Groups).zip(single);
-        let slow = find(own, Mode::Slow).zip(find(None, Mode::Slow));
-        let mut rows = Vec::new();
-        for (name, samples) in [
-            (self.rate, single.zip(bullmq)),
-            (self.batch_rate, batches),
-            (self.groups_rate, groups),
-            (self.slow_rate, slow),
-        ] {
-            if let Some((ours, reference)) = samples {
-                let [ours, reference] =
-                    [ours, reference].map(|side| figures(side, |sample| sample.jobs_per_second));
-                rows.push(Row::paired(name, &ours, &reference, "jobs/s"));
-            }
+        ((hearth, self.mode), reference)
+    }
+
+    fn row(&self, series: &[(Side, Vec<Sample>)], is_against_build: bool) -> Row {
+        let figures = |side: Side| -> Vec<f64> {
+            let matching = series.iter().filter(|(other, _)| *other == side);
+            let samples = matching.flat_map(|(_, samples)| samples);
+            samples.map(|sample| self.figure.of(sample)).collect()
+        };
+        let (ours, reference) = self.sides(is_against_build);
+        let ours = figures(ours);
+        let unit = self.figure.unit();
+        match reference {
+            Some(reference) => Row::paired(&self.name, &ours, &figures(reference), unit),
+            None => Row::alone(&self.name, median(ours.iter().copied()), unit, ours.len()),
         }
-        if let Some((ours, bullmq)) = single.zip(bullmq) {
-            let times = [ours, bullmq].map(|side| figures(side, |sample| sample.processor_us));
-            let commits = median(figures(ours, |sample| sample.commits));
-            rows.extend([
-                Row::paired(self.processor_time, &times[0], &times[1], "us"),
-                Row::alone(self.commits, commits, "commits", ours.len()),
-            ]);
-        }
-        rows
     }
 }
 
-fn figures(samples: &[Sample], figure: fn(&Sample) -> f64) -> Vec<f64> {
-    samples.iter().map(figure).collect()
+impl Figure {
+    fn of(self, sample: &Sample) -> f64 {
+        match self {
+            Self::Rate => sample.jobs_per_second,
+            Self::ProcessorTime => sample.processor_us,
+            Self::Commits => sample.commits,
+            Self::Latency => 1e3 / sample.jobs_per_second,
+        }
+    }
+
+    fn unit(self) -> &'static str {
+        match self {
+            Self::Rate => "jobs/s",
+            Self::ProcessorTime => "us",
+            Self::Commits => "commits",
+            Self::Latency => "ms",
+        }
+    }
 }
 
 impl Mode {
@@ -249,15 +258,20 @@ impl Mode {
 impl Workload {
     /// The number of measured jobs in a run.
     fn jobs(&self, mode: Mode) -> u32 {
-        if mode == Mode::Slow {
-            self.jobs / JOBS_PER_SLOW_JOB
-        } else {
-            self.jobs
+        match mode {
+            Mode::Slow => self.jobs / JOBS_PER_SLOW_JOB,
+            Mode::Awaited => self.jobs / JOBS_PER_AWAITED_JOB,
+            Mode::Single | Mode::Batches | Mode::KeyedBatches | Mode::Groups => self.jobs,
         }
     }
 
-    async fn run_hearth(&self, store: &Store, mode: Mode) -> anyhow::Result<Sample> {
-        let durable = DurableNode::start(store.is_etcd, None).await?;
+    async fn run_hearth(
+        &self,
+        store: Store,
+        mode: Mode,
+        binary: Option<&Path>,
+    ) -> anyhow::Result<Sample> {
+        let durable = DurableNode::start(store == Store::Etcd, binary).await?;
         let sandbox = &durable.sandbox;
         let url = format!("http://{}{}", self.webhook.address(), mode.webhook_path());
         let mut record = Record::http("job", &url).limit("concurrent", CONCURRENCY.into());
@@ -337,7 +351,9 @@ impl Producers {
         let (producers, mode) = match mode {
             Mode::Single | Mode::Slow => (PRODUCERS, "single"),
             Mode::Batches => (BATCH_PRODUCERS, "batches"),
+            Mode::KeyedBatches => (BATCH_PRODUCERS, "keys"),
             Mode::Groups => (PRODUCERS, "groups"),
+            Mode::Awaited => (1, "awaited"),
         };
         let mut command = tokio::process::Command::from(script("producers.js"));
         command

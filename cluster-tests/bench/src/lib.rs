@@ -25,6 +25,7 @@ mod growth;
 mod headline;
 mod html_page;
 mod http;
+mod job_batch;
 mod jobs;
 mod jwt;
 mod lambda;
@@ -159,8 +160,12 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
         queues::measure(selection, report).await
     })
     .await?;
-    run.part(&jobs::NAMES, async |report| {
+    run.part(&jobs::names(), async |report| {
         jobs::measure(selection, report).await
+    })
+    .await?;
+    run.part(&[job_batch::NAME], async |report| {
+        job_batch::measure(selection, report).await
     })
     .await?;
     run.part(&[group_backlog::NAME], async |report| {

@@ -21,7 +21,7 @@ for a missed target.
   --list            Print the names of the selected rows, and measure nothing
   --all             Measure all rows, which takes over two hours
   --only ROW,...    Measure these rows; a name may end with *
-  --against BINARY  Compare the main job, warm calls or a group's backlog with this build of hearth
+  --against BINARY  Compare the main job, warm calls or jobs with this build of hearth
   --rounds N        Run each load N times (8 for warm calls, otherwise 3)
   --seconds S       Load each side for S seconds in a round (0.4 for warm calls, otherwise 1)
   --size P          Use P percent of the data in the group_backlog_, takeover_, waiting_ and retention_ rows (100)

@@ -10,8 +10,8 @@ use super::cell::Comparison;
 use super::headline::Headline;
 use super::{
     alias, aws, backlogs, capacity, checks, cold, costs, domain, emit, footprint, frozen,
-    group_backlog, growth, jobs, jwt, lambda, loss, main_job, native, overload, private_names,
-    queues, registry, scale, template, tls, traces, variants, workflows, zip,
+    group_backlog, growth, job_batch, jobs, jwt, lambda, loss, main_job, native, overload,
+    private_names, queues, registry, scale, template, tls, traces, variants, workflows, zip,
 };
 
 /// The selected rows, and the length of the measurements.
@@ -107,7 +107,8 @@ impl Selection {
             .filter(|comparison| comparison.is_with_nginx())
             .flat_map(Comparison::names)
             .chain(main_job::names_against_build())
-            .chain([group_backlog::NAME.to_owned()])
+            .chain(jobs::names())
+            .chain([job_batch::NAME, group_backlog::NAME].map(str::to_owned))
             .collect();
         if let Rows::Only(rows) = &self.rows {
             if let Some(row) = rows.iter().find(|row| !possible.contains(row)) {
@@ -221,8 +222,7 @@ fn names() -> Vec<String> {
         .chain(&lambda::NAMES)
         .chain(&tls::NAMES)
         .chain(&queues::NAMES)
-        .chain(&jobs::NAMES)
-        .chain(&[group_backlog::NAME])
+        .chain(&[job_batch::NAME, group_backlog::NAME])
         .chain(&workflows::steps::NAMES)
         .chain(&workflows::checkpoints::NAMES)
         .chain(&workflows::waiting::NAMES)
@@ -250,6 +250,7 @@ fn names() -> Vec<String> {
         .chain(variants::names())
         .chain(super::cluster_size::names())
         .chain(costs::names())
+        .chain(jobs::names())
         .chain(workflows::retention::names())
         .chain(fixed.map(|name| (*name).to_owned()))
         .collect()
@@ -290,6 +291,7 @@ mod tests {
         let all = parse("--against /bin/sh").unwrap();
         assert!(all.wants("raw_c64_rps") && !all.wants("warm_haproxy_c64_rps"));
         assert!(all.wants("main_nginx_burst_rps") && !all.wants("main_traefik_c64_rps"));
+        assert!(all.wants("jobs_etcd_rps") && all.wants("batch_600_slots_s"));
         let some = parse("--against /bin/sh --only warm_c64_*").unwrap();
         assert_eq!(some.rows(), ["warm_c64_rps", "warm_c64_cpu_us"]);
     }

@@ -2,6 +2,7 @@
 
 mod abandoned;
 mod duplex;
+mod stoppable;
 mod stream;
 
 use std::io::Write;
@@ -11,18 +12,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use boxed_async::boxed_async;
-use http1::{AnswerOptions, Content, ExchangeOutcome, Pool, RequestTimeouts, write_content_length};
+use http1::{
+    AnswerOptions, Content, ExchangeOutcome, Pool, RequestTimeouts, write_content_length,
+    write_field,
+};
 use protocol::invocation::{AnswerRule, Body, RequestStream, StreamKind};
 use protocol::{Function, Invocation, Reply};
 use providers::headers::{EventHeaders, call_failure, timeout_error};
 use providers::output::RunningInvocations;
-use providers::{AnswerLimits, Error, Invoke};
+use providers::{AnswerLimits, Error, Invoke, StoppableCall};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use self::abandoned::AbandonedCalls;
+use self::stoppable::StoppableRequest;
 use self::stream::Streaming;
 use crate::InstanceExit;
 
@@ -49,6 +54,8 @@ struct Shared {
     abandoned: Arc<AbandonedCalls>,
     /// The running invocations that wait for a connection.
     connecting: TaskTracker,
+    /// The tasks that send stop signals.
+    signals: TaskTracker,
     /// Counts the connections that were opened.
     opened: AtomicU64,
     end: Arc<InstanceExit>,
@@ -91,6 +98,7 @@ impl HttpInstance {
             running,
             abandoned: AbandonedCalls::new(concurrency),
             connecting: TaskTracker::new(),
+            signals: TaskTracker::new(),
             opened: AtomicU64::new(0),
             end,
             is_down: AtomicBool::new(false),
@@ -102,7 +110,13 @@ impl HttpInstance {
 }
 
 impl Shared {
-    fn write_head(&self, request: &mut Vec<u8>, invocation: &Invocation, bounds: RequestTimeouts) {
+    fn write_head(
+        &self,
+        request: &mut Vec<u8>,
+        invocation: &Invocation,
+        bounds: RequestTimeouts,
+        stop_token: Option<&str>,
+    ) {
         match invocation.call.as_deref() {
             None => request.extend_from_slice(self.request_start.as_bytes()),
             Some(call) => {
@@ -115,6 +129,9 @@ impl Shared {
             }
         }
         self.events.write(invocation, request);
+        if let Some(token) = stop_token {
+            write_field(request, "x-hearth-stop-token", token.as_bytes());
+        }
         // A client's HTTP request has no fixed limit, because its upload and download can extend the time.
         let call = invocation.call.as_deref();
         if call.is_none_or(|call| !call.is_visit && call.answer != AnswerRule::Whole) {
@@ -225,102 +242,121 @@ impl Invoke for HttpInstance {
         self.shared.abandoned.on_slot_freed(notify);
     }
 
+    fn stoppable_call(&self) -> Option<Box<dyn StoppableCall>> {
+        Some(Box::new(StoppableRequest::new(Arc::clone(&self.shared))))
+    }
+
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error> {
-        let shared = &self.shared;
-        if let Some(stream) = invocation.request_stream() {
-            return Box::pin(duplex::invoke(shared, function, invocation, stream)).await;
+        call(&self.shared, function, invocation, None).await
+    }
+}
+
+/// Sends an invocation and reads its response. With `stoppable`, the request offers the stop signal, and the wait for its
+/// response outlasts the timeout.
+async fn call(
+    shared: &Arc<Shared>,
+    function: &Function,
+    invocation: &Invocation,
+    stoppable: Option<&StoppableRequest>,
+) -> Result<Reply, Error> {
+    if let Some(stream) = invocation.request_stream() {
+        return Box::pin(duplex::invoke(shared, function, invocation, stream)).await;
+    }
+    let bounds = RequestTimeouts::new(function.limits().timeout, invocation.deadline);
+    let mut run = shared
+        .running
+        .enter_call(&invocation.id, &invocation.trace, bounds.until);
+    let call = invocation.call.as_deref();
+    let rule = call.map_or(AnswerRule::Success, |call| call.answer);
+    let is_whole = rule == AnswerRule::Whole;
+    let may_stream = is_whole && call.is_some_and(|call| call.may_stream);
+    let options = AnswerOptions {
+        body_bytes_max: shared.limits.whole,
+        stream_bytes_max: may_stream.then_some(shared.limits.stream_of(invocation)),
+        has_headers: is_whole,
+        is_of_head: call.is_some_and(|call| call.method == "HEAD"),
+    };
+    let token = stoppable.map(StoppableRequest::token);
+    let head = |request: &mut Vec<u8>| shared.write_head(request, invocation, bounds, token);
+    let connect = || shared.connecting.track_future(shared.connect());
+    let on_abandoned = |mut socket: TcpStream| {
+        let response = async move { drop(socket.read_u8().await) };
+        shared.abandoned.add(response, bounds.until);
+    };
+    let mut content = Content::of(invocation);
+    let mut exchange_bounds = bounds;
+    if let Some(stoppable) = stoppable {
+        content.stoppable = Some(stoppable.begin(run.number()));
+        exchange_bounds.until += RequestStream::DURATION_MAX;
+    }
+    let exchange = (shared.pool).request_or_hand_over(
+        connect,
+        head,
+        content,
+        options,
+        exchange_bounds,
+        on_abandoned,
+    );
+    let ExchangeOutcome {
+        answer,
+        connection,
+        is_reusable,
+    } = match exchange.await {
+        Ok(exchanged) => exchanged,
+        Err(http1::Error::TooLarge) => return Err(too_large(options.bytes_max())),
+        Err(error) => {
+            let failure = Box::pin(timeout_at(bounds.until, shared.failure(error, bounds))).await;
+            return Err(failure.unwrap_or_else(|_| timeout_error(bounds.limit())));
         }
-        let bounds = RequestTimeouts::new(function.limits().timeout, invocation.deadline);
-        let mut run = shared
-            .running
-            .enter_call(&invocation.id, &invocation.trace, bounds.until);
-        let call = invocation.call.as_deref();
-        let rule = call.map_or(AnswerRule::Success, |call| call.answer);
-        let is_whole = rule == AnswerRule::Whole;
-        let may_stream = is_whole && call.is_some_and(|call| call.may_stream);
-        let options = AnswerOptions {
-            body_bytes_max: shared.limits.whole,
-            stream_bytes_max: may_stream.then_some(shared.limits.stream_of(invocation)),
-            has_headers: is_whole,
-            is_of_head: call.is_some_and(|call| call.method == "HEAD"),
-        };
-        let head = |request: &mut Vec<u8>| shared.write_head(request, invocation, bounds);
-        let connect = || shared.connecting.track_future(shared.connect());
-        let on_abandoned = |mut socket: TcpStream| {
-            let response = async move { drop(socket.read_u8().await) };
-            shared.abandoned.add(response, bounds.until);
-        };
-        let content = Content::of(invocation);
-        let exchange = (shared.pool).request_or_hand_over(
-            connect,
-            head,
-            content,
-            options,
-            bounds,
-            on_abandoned,
-        );
-        let ExchangeOutcome {
-            answer,
-            connection,
-            is_reusable,
-        } = match exchange.await {
-            Ok(exchanged) => exchanged,
-            Err(http1::Error::TooLarge) => return Err(too_large(options.bytes_max())),
-            Err(error) => {
-                let failure =
-                    Box::pin(timeout_at(bounds.until, shared.failure(error, bounds))).await;
-                return Err(failure.unwrap_or_else(|_| timeout_error(bounds.limit())));
-            }
-        };
-        if !rule.accepts(answer.status) {
+    };
+    if !rule.accepts(answer.status) {
+        run.mark_answered();
+        if is_reusable {
+            shared.pool.put(connection);
+        }
+        let retry_hints = answer.retry_hints.as_deref();
+        return Err(call_failure(
+            invocation,
+            answer.status,
+            retry_hints,
+            &answer.body,
+        ));
+    }
+    let body = match answer.rest {
+        None => {
             run.mark_answered();
             if is_reusable {
                 shared.pool.put(connection);
             }
-            let retry_hints = answer.retry_hints.as_deref();
-            return Err(call_failure(
-                invocation,
-                answer.status,
-                retry_hints,
-                &answer.body,
-            ));
+            Body::Whole(answer.body)
         }
-        let body = match answer.rest {
-            None => {
-                run.mark_answered();
-                if is_reusable {
-                    shared.pool.put(connection);
-                }
-                Body::Whole(answer.body)
+        Some(rest) => {
+            let mut run = run.into_owned(&shared.running);
+            let mut until = bounds.until;
+            if let Some(time) = unlimited_stream_time(function, invocation) {
+                until = bounds.began + time;
+                run.extend_deadline(until);
             }
-            Some(rest) => {
-                let mut run = run.into_owned(&shared.running);
-                let mut until = bounds.until;
-                if let Some(time) = unlimited_stream_time(function, invocation) {
-                    until = bounds.began + time;
-                    run.extend_deadline(until);
-                }
-                let streaming = Streaming {
-                    shared: Arc::clone(shared),
-                    connection,
-                    rest,
-                    is_reusable,
-                    kept_for: answer.kept_for,
-                    bounds,
-                    until,
-                    run,
-                };
-                Body::Stream(streaming.into_body())
-            }
-        };
-        Ok(Reply {
-            status: answer.status,
-            content_type: answer.content_type,
-            headers: answer.headers,
-            body,
-            ended: None,
-        })
-    }
+            let streaming = Streaming {
+                shared: Arc::clone(shared),
+                connection,
+                rest,
+                is_reusable,
+                kept_for: answer.kept_for,
+                bounds,
+                until,
+                run,
+            };
+            Body::Stream(streaming.into_body())
+        }
+    };
+    Ok(Reply {
+        status: answer.status,
+        content_type: answer.content_type,
+        headers: answer.headers,
+        body,
+        ended: None,
+    })
 }
 
 /// Returns the extended time limit of a streamed response, if any. The default timeout must not interrupt a client's

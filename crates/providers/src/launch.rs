@@ -19,7 +19,7 @@ use protocol::{
 };
 use tokio::sync::mpsc;
 
-use crate::{Disks, Error, HeaderSecrets, PrivateNames, Secrets, VolumeMount};
+use crate::{Disks, Error, HeaderSecrets, PrivateNames, Secrets, StoppableCall, VolumeMount};
 
 /// The parameters for starting an instance.
 #[derive(Debug, Clone)]
@@ -417,6 +417,11 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
     /// Dropping a streaming body closes the connection. After the future is dropped, the instance may continue to process the
     /// call: see [`Invoke::abandoned_calls`].
     async fn invoke(&self, function: &Function, invocation: &Invocation) -> Result<Reply, Error>;
+
+    /// Prepares a call that offers the stop signal to the program. Returns `None` if the contract has no such signal.
+    fn stoppable_call(&self) -> Option<Box<dyn StoppableCall>> {
+        None
+    }
 
     /// Returns whether the instance is known to accept more calls after a truncated or invalid response.
     fn is_listening(&self) -> bool {

@@ -21,6 +21,7 @@ mod launch;
 pub mod output;
 mod private_names;
 mod secrets;
+mod stop_signal;
 
 pub use answer_limits::AnswerLimits;
 pub use disks::{
@@ -35,3 +36,4 @@ pub use launch::{
 pub use output::Outputs;
 pub use private_names::{PrivateNames, private_name};
 pub use secrets::{HeaderSecrets, Secrets};
+pub use stop_signal::{StopCause, StoppableCall};

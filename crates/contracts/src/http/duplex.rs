@@ -126,7 +126,7 @@ impl Exchange {
         // Otherwise the run would be tracked until its distant deadline.
         run.mark_answered();
         let mut head = Vec::new();
-        shared.write_head(&mut head, invocation, bounds);
+        shared.write_head(&mut head, invocation, bounds, None);
         let duplex = timeout_at(bounds.until, Duplex::begin(socket, &head))
             .await
             .map_err(|_| timeout_error(bounds.limit()))?

@@ -20,6 +20,7 @@ use super::*;
 mod abandoned;
 mod busy;
 mod kept;
+mod stoppable;
 
 pub(super) fn function(timeout_ms: u32) -> Function {
     let record = format!(

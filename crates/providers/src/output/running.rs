@@ -98,6 +98,13 @@ impl RunningInvocations {
         self.runs.lock().current.is_empty()
     }
 
+    /// Stops the nested calls of a run at its deadline, as if it had ended without a response. Its output still belongs
+    /// to it. `number` is from [`Run::number`].
+    pub fn abandon(&self, number: u64) {
+        self.runs.lock().calls.end(number, false);
+        self.abandoned.notify_waiters();
+    }
+
     fn leave(&self, id: &InvocationId, number: u64, is_answered: bool) {
         let mut runs = self.runs.lock();
         runs.calls.end(number, is_answered);
@@ -138,6 +145,11 @@ pub struct OwnedRun {
 }
 
 impl Run<'_> {
+    /// Identifies the run within its instance. An invocation ID does not, because the attempts of a job share one.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
     /// Records that the function responded, even with an error. Otherwise its nested calls are stopped at its deadline.
     pub fn mark_answered(&mut self) {
         self.is_answered = true;

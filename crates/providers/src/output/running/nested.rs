@@ -82,8 +82,10 @@ impl Calls {
         call.deadline = inherited.map_or(until, |inherited| inherited.min(until));
     }
 
+    /// Ends a call, unless it was abandoned before.
     pub(super) fn end(&mut self, number: u64, is_answered: bool) {
-        let Some(index) = self.index(number) else {
+        let is_open = |index: &usize| self.calls[*index].abandoned_until.is_none();
+        let Some(index) = self.index(number).filter(is_open) else {
             return;
         };
         if is_answered {

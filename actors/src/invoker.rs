@@ -32,6 +32,7 @@ mod exec;
 mod explain;
 mod forward;
 mod job;
+mod job_stop;
 mod job_tracker;
 mod nested;
 mod one_off;

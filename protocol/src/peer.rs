@@ -82,6 +82,9 @@ pub struct JobHead {
     /// Whether the job must have an instance to itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_isolated: bool,
+    /// Whether the sender waits beyond the deadline, until a run that timed out or was cancelled has really ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_end: bool,
 }
 
 /// The head of the response to a forwarded invocation. The function's body follows it.
@@ -254,6 +257,7 @@ mod tests {
                     job: may_start.then_some(JobHead {
                         ticket: Some(remaining_ms),
                         is_isolated: remaining_ms % 2 == 0,
+                        awaits_end: remaining_ms % 3 == 0,
                     }),
                 }
             },

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use protocol::InstanceKey;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
+use tokio_util::sync::CancellationToken;
 
 use super::nested_calls::NestedCalls;
 
@@ -52,6 +53,8 @@ pub struct Reservation {
     returned_mb: u64,
     /// Counts the instance for its pool until it is gone; see [`super::Pool::copies`].
     pub(super) copy: Option<Arc<()>>,
+    /// Cancelled when the share is returned, which happens only after its instance has stopped.
+    pub(super) released: CancellationToken,
 }
 
 impl Budget {
@@ -147,6 +150,7 @@ impl Budget {
                 memory_mb,
                 returned_mb: 0,
                 copy: None,
+                released: CancellationToken::new(),
             }
         })
     }
@@ -161,6 +165,7 @@ impl Budget {
             memory_mb: memory_mb.into(),
             returned_mb: 0,
             copy: None,
+            released: CancellationToken::new(),
         }
     }
 
@@ -253,6 +258,7 @@ impl Drop for Reservation {
         used.instances = used.instances.saturating_sub(1);
         drop(used);
         self.shared.freed.notify_waiters();
+        self.released.cancel();
     }
 }
 

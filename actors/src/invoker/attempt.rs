@@ -101,6 +101,11 @@ impl Attempt {
         self.job.as_deref().is_some_and(Job::is_isolated)
     }
 
+    /// Whether the invocation is a job whose stopped run is awaited until it has ended.
+    pub(super) fn awaits_end(&self) -> bool {
+        self.job.as_deref().is_some_and(Job::awaits_end)
+    }
+
     /// When the invocation entered the cluster.
     pub(super) fn entered_at(&self) -> Instant {
         (self.begun.checked_sub(self.waited_before)).unwrap_or(self.begun)

@@ -9,7 +9,9 @@ use cluster::peer::Error as PeerError;
 use protocol::invocation::Body;
 use protocol::peer::{InvokeHead, ReplyHead, ReplyOutcome};
 use protocol::time::duration_ms;
-use protocol::{Effect, ErrorCode, Failure, InstanceKey, Invocation, NodeId, Phases, Reply};
+use protocol::{
+    Deadline, Effect, ErrorCode, Failure, InstanceKey, Invocation, NodeId, Phases, Reply,
+};
 use support::failure_log::FailureSummary;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -92,12 +94,13 @@ impl Invoker {
             caller_remaining_ms: caller_remaining.map(duration_ms),
             job,
         };
-        let call = self.parts.client.invoke(
-            &route.peer,
-            head,
-            invocation.payload.clone(),
-            invocation.deadline,
-        );
+        let mut reply_deadline = invocation.deadline;
+        if attempt.awaits_end() {
+            reply_deadline =
+                Deadline::at(reply_deadline.instant() + self.stop_time_max(registered));
+        }
+        let payload = invocation.payload.clone();
+        let call = (self.parts.client).invoke(&route.peer, head, payload, reply_deadline);
         // The peer continues an abandoned call by itself. Detach here only to keep holding a concurrency permit.
         attempt.set_running(attempt.holds_permit);
         let call = call.instrument(span);

@@ -8,6 +8,7 @@ use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
+use super::job_stop::cancelled;
 use super::job_tracker::StartSender;
 use super::{
     Attempt, CompletedInvocation, FailedInvocation, Invoker, Job, JobTracker, Mode, Request,
@@ -49,6 +50,17 @@ pub trait StartGate: Send + Sync {
         false
     }
 
+    /// Whether a run that times out or is cancelled is awaited until it has really ended, so that nothing overlaps it. This can
+    /// take minutes, which suits only work that no client waits for.
+    fn awaits_end(&self) -> bool {
+        false
+    }
+
+    /// Whether the job was cancelled, so that it must not run again within its attempt.
+    fn is_cancelled(&self) -> bool {
+        false
+    }
+
     /// Whether the job is an invocation of a workflow. Any other job of a durable function starts a workflow and waits for its end,
     /// unless it is queued.
     fn is_of_workflow(&self) -> bool {
@@ -87,7 +99,8 @@ impl Invoker {
     /// [`FailedInvocation`]; its effect is `Refused` unless the gate let the job start.
     ///
     /// # Cancel safety
-    /// Dropping the future stops the job; an instance that had received the payload is recycled.
+    /// Dropping the future stops the job; an instance that had received the payload is recycled. [`Invoker::stop_job`] can
+    /// spare the instance.
     pub async fn invoke_job(
         &self,
         mut request: Request,
@@ -142,6 +155,8 @@ impl Invoker {
                     // Register first, so that a drain sees every job that the gate allows.
                     running = Some(self.jobs.register(function.clone()));
                     started = Some(gate.start().await);
+                } else if gate.is_cancelled() {
+                    started = Some(Err(cancelled()));
                 }
                 if let Some(result) = started.clone() {
                     // An error means that the invocation has ended.
@@ -182,6 +197,7 @@ impl Invoker {
                 start: start.clone(),
                 is_stored: gate.is_stored(),
                 peers_may_ask: true,
+                awaits_end: gate.awaits_end(),
                 is_isolated,
             };
             let mode = Mode::Job(Box::new(job));
@@ -206,7 +222,8 @@ impl Invoker {
                 space = %request.space, function = %request.function_id, invocation = %request.id,
                 "instance crashed under several calls, repeating the job on an instance of its own"
                 );
-                let repeated = Box::pin(when_capacity_allows(|| run(request.clone(), true))).await;
+                let repeated =
+                    Box::pin(when_capacity_allows(gate, || run(request.clone(), true))).await;
                 outcome = repeated.unwrap_or(outcome);
             }
         }
@@ -244,7 +261,7 @@ impl Invoker {
 }
 
 /// Runs a job, and tries again while it is rejected for lack of capacity. Returns `None` if it never ran.
-async fn when_capacity_allows<F>(run: impl Fn() -> F) -> Option<JobOutcome>
+async fn when_capacity_allows<F>(gate: &dyn StartGate, run: impl Fn() -> F) -> Option<JobOutcome>
 where
     F: Future<Output = JobOutcome>,
 {
@@ -258,7 +275,7 @@ where
             failure.code,
             ErrorCode::FunctionBusy | ErrorCode::Overloaded | ErrorCode::Draining
         );
-        if !is_busy || Instant::now() >= until {
+        if !is_busy || gate.is_cancelled() || Instant::now() >= until {
             return None;
         }
         sleep(ISOLATION_PAUSE).await;

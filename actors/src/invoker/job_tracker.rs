@@ -6,8 +6,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use peer_requests::Peers;
 use protocol::peer::JobHead;
-use protocol::{Component, ErrorCode, Failure, FunctionId, Invocation, NodeId, Space};
+use protocol::{
+    Component, ErrorCode, Failure, FunctionId, Invocation, InvocationId, NodeId, Space,
+};
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 
 use super::{Attempt, refusal};
 use crate::requests::StartJob;
@@ -25,6 +28,8 @@ struct JobTable {
     running: HashMap<u64, (Space, FunctionId)>,
     /// Own jobs that wait for a slot on a peer, by ticket.
     tickets: HashMap<u64, StartSender>,
+    /// The runs on this node's instances that can be stopped.
+    stops: HashMap<u64, (InvocationId, CancellationToken)>,
     refuses_forwarded: bool,
 }
 
@@ -40,6 +45,7 @@ pub(super) enum Job {
         is_stored: bool,
         /// False once a peer could not reach this node.
         peers_may_ask: bool,
+        awaits_end: bool,
         is_isolated: bool,
     },
     /// A job from a peer's queue.
@@ -47,15 +53,23 @@ pub(super) enum Job {
         from: NodeId,
         ticket: Option<u64>,
         running: Option<Registration>,
+        awaits_end: bool,
         is_isolated: bool,
     },
 }
 
-/// Lists a job as running, or keeps its ticket valid, until it is dropped.
+/// Keeps an entry in the table of jobs until it is dropped.
 #[derive(Debug)]
 pub(super) struct Registration {
     table: Arc<Mutex<JobTable>>,
     pub(super) number: u64,
+}
+
+/// Receives the request to stop a run, until it is dropped.
+#[derive(Debug)]
+pub(super) struct StopListener {
+    pub(super) requested: CancellationToken,
+    _registration: Registration,
 }
 
 impl JobTracker {
@@ -183,6 +197,28 @@ impl JobTracker {
         }
     }
 
+    pub(super) fn listen_for_stop(&self, id: &InvocationId) -> StopListener {
+        let requested = CancellationToken::new();
+        let mut table = self.table.lock();
+        table.next += 1;
+        let number = table.next;
+        table.stops.insert(number, (id.clone(), requested.clone()));
+        StopListener {
+            requested,
+            _registration: Registration {
+                table: Arc::clone(&self.table),
+                number,
+            },
+        }
+    }
+
+    pub(super) fn request_stop(&self, id: &InvocationId) {
+        let table = self.table.lock();
+        for (_, requested) in table.stops.values().filter(|(running, _)| running == id) {
+            requested.cancel();
+        }
+    }
+
     fn issue_ticket(&self, start: StartSender) -> Registration {
         // Tickets are random, so that one from before a restart starts nothing. The high bit separates them from job
         // numbers.
@@ -203,12 +239,21 @@ impl Job {
         }
     }
 
+    /// See [`super::StartGate::awaits_end`].
+    pub(super) fn awaits_end(&self) -> bool {
+        match self {
+            Self::Own { awaits_end, .. } | Self::Forwarded { awaits_end, .. } => *awaits_end,
+        }
+    }
+
     fn head(&self, ticket: Option<u64>) -> JobHead {
         JobHead {
             ticket,
             is_isolated: self.is_isolated(),
+            awaits_end: self.awaits_end(),
         }
     }
+
     /// Returns true the first time that a peer could not reach this node to redeem a ticket. The job then starts before
     /// it is forwarded.
     pub(super) fn stop_asking_after(&mut self, failure: &Failure) -> bool {
@@ -226,6 +271,7 @@ impl Drop for Registration {
         let mut table = self.table.lock();
         table.running.remove(&self.number);
         table.tickets.remove(&self.number);
+        table.stops.remove(&self.number);
     }
 }
 

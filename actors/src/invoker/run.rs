@@ -13,6 +13,7 @@ use tokio::time::{Duration, Instant};
 use tracing::Instrument;
 
 use super::affinity::is_sticky;
+use super::job_stop::RunEnd;
 use super::request_stream::is_upload;
 use super::wait::wait_deadline;
 use super::{Attempt, AttemptOutcome, Invoker, micros, refusal, spans};
@@ -81,6 +82,10 @@ impl Invoker {
             checkout.finish(matches!(error, ProviderError::StillWorking));
             return AttemptOutcome::Retry(Failure::from(&error));
         }
+        // Register before the start is recorded, so that any later cancellation finds the run.
+        let stop = attempt
+            .awaits_end()
+            .then(|| Box::new(self.jobs.listen_for_stop(&invocation.id)));
         if attempt.job.is_some()
             && let Err(failure) = Box::pin(self.jobs.start(invocation, attempt)).await
         {
@@ -98,8 +103,23 @@ impl Invoker {
             checkout.keep_instance_on_drop(caller_trace.caller_deadline());
         }
         attempt.set_running(true);
-        let call = checkout.invoke().invoke(&registered.function, invocation);
-        let result = call.instrument(span.clone()).await;
+        let result = if let Some(stop) = &stop {
+            let call =
+                Box::pin(self.call_job(&mut checkout, registered, invocation, &stop.requested));
+            let end = call.instrument(span.clone()).await;
+            match end {
+                RunEnd::Finished(result) => result,
+                RunEnd::Stopped(failure) => {
+                    spans::note_failure(&span, failure.code);
+                    invocation.trace = caller_trace;
+                    attempt.phases.run = Some(micros(begun.elapsed()));
+                    return AttemptOutcome::Failed(failure);
+                }
+            }
+        } else {
+            let call = checkout.invoke().invoke(&registered.function, invocation);
+            call.instrument(span.clone()).await
+        };
         spans::note_result(&span, &result);
         drop(span);
         attempt.set_running(false);

@@ -39,6 +39,7 @@ impl Invoker {
                 from: head.from.clone(),
                 ticket: job.ticket,
                 is_isolated: job.is_isolated,
+                awaits_end: job.awaits_end,
                 running: None,
             })),
             None => self

@@ -116,6 +116,7 @@ async fn forwarded_job_is_rejected_if_its_sender_does_not_confirm_the_start() {
         job: Some(JobHead {
             ticket: Some(1),
             is_isolated: false,
+            awaits_end: false,
         }),
     };
 

@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+use futures_util::future::OptionFuture;
 use protocol::invocation::StartKind;
 use protocol::{Deadline, InstanceId, Phases};
 use providers::Invoke;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::freeze::Thaw;
 use super::{Pool, PooledInstanceState};
@@ -99,6 +102,14 @@ impl Checkout {
         }
     }
 
+    /// Returns a future that completes once the instance has stopped, or at once if it has already left the pool.
+    pub(crate) fn instance_stopped(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut slots = self.pool.slots.lock();
+        let instance = slots.find(&self.id);
+        let released = instance.map(|instance| instance.reservation.released.clone());
+        OptionFuture::from(released.map(CancellationToken::cancelled_owned)).map(drop)
+    }
+
     /// Notes that the call timed out. This enables health checks of the instance even while all its slots are busy.
     pub(crate) fn note_timeout(&mut self) {
         self.is_stuck = true;
@@ -131,6 +142,12 @@ impl Checkout {
     /// Returns the slot. An unhealthy instance is recycled. After a timeout, its other slots serve until its replacement is ready.
     pub fn finish(mut self, is_healthy: bool) {
         self.give_back(is_healthy);
+    }
+
+    /// Returns the slot of a call that timed out or was cancelled. Unless the call `has_ended`, its instance is replaced.
+    pub(crate) fn finish_stopped(&mut self, has_ended: bool) {
+        self.is_stuck = !has_ended;
+        self.give_back(has_ended);
     }
 
     fn give_back(&mut self, is_healthy: bool) {

@@ -170,7 +170,14 @@ impl PeerClient for HttpPeerClient {
             let call = duplex::invoke(connections, head, stream, deadline, bytes_max);
             return Box::pin(call).await;
         }
-        let remaining_ms = || duration_ms(deadline.saturating_duration_since(Instant::now()));
+        // The reply to a job may come after the function's own deadline, while its run is being stopped.
+        let run_deadline = match head.job {
+            Some(job) if job.awaits_end => {
+                Instant::now() + Duration::from_millis(head.remaining_ms)
+            }
+            _ => deadline,
+        };
+        let remaining_ms = || duration_ms(run_deadline.saturating_duration_since(Instant::now()));
         let whole_reply = |message| {
             frame::read_reply(peer, message).map(|(head, body)| (head, Body::Whole(body)))
         };

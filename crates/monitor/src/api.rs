@@ -30,8 +30,11 @@ pub struct MissingNode {
 pub struct CallList {
     /// The calls, newest first.
     pub calls: Vec<FoundCall>,
-    /// Whether older calls exist. Repeat the request with `untilMs` to list them.
+    /// Whether older calls exist.
     pub truncated: bool,
+    /// The cursor to pass as `after` for the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
     /// The number of calls in this period that nodes could not record.
     pub dropped: u64,
     /// The nodes whose calls are missing, in whole or in part.

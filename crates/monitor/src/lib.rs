@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! - Memory use is bounded, so monitoring cannot exhaust a busy node. Older data goes to the log store.
+//! - Memory use is bounded, so monitoring cannot exhaust a busy node. Counts are saved to the log store every second.
 //! - Readers of the same live data share one query, so more open consoles do not add load on peers (ADR 0010).
 //! - A response lists the nodes whose data is missing, so that partial results are not mistaken for complete ones.
 
@@ -29,7 +29,7 @@ mod usage;
 pub use cache::TickCache;
 pub use export::call_duration_bounds;
 pub use live::STREAMS_MAX;
-pub use log_store::{Filter, FoundLine, StatusFilter};
+pub use log_store::{Filter, FoundLine, Position, StatusFilter};
 pub use logs::Merged;
 pub use monitor::{Monitor, Scope};
 pub use oldest_lines::OldestLines;

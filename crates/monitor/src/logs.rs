@@ -1,6 +1,6 @@
 //! Searches the log stores of all nodes.
 
-use log_store::{Filter, FoundCall, FoundLine, SearchResults};
+use log_store::{Filter, FoundCall, FoundLine, Position, SearchResults};
 
 use crate::Monitor;
 use crate::api::{CallList, MissingNode};
@@ -14,8 +14,8 @@ type Part<T> = Result<SearchResults<T>, String>;
 pub struct Merged<T> {
     /// The newest records that pass the filter, oldest first.
     pub records: Vec<T>,
-    /// Whether older records also match.
-    pub is_truncated: bool,
+    /// Where the next page begins, if older records also match.
+    pub next: Option<Position>,
     /// The number of records that were never stored, in the period that was read.
     pub dropped: u64,
     /// The nodes whose records are missing, in whole or in part.
@@ -39,7 +39,8 @@ impl Monitor {
         let merged = merge(parts, limit, |call| call.started_at_ms);
         CallList {
             calls: merged.records.into_iter().rev().collect(),
-            truncated: merged.is_truncated,
+            truncated: merged.next.is_some(),
+            next: merged.next.map(|next| next.to_string()),
             dropped: merged.dropped,
             missing_nodes: merged.missing_nodes,
         }
@@ -59,19 +60,30 @@ impl Monitor {
 fn merge<T>(parts: NodeResponses<Part<T>>, limit: usize, time: impl Fn(&T) -> u64) -> Merged<T> {
     let mut merged = Merged {
         records: Vec::new(),
-        is_truncated: false,
+        next: None,
         dropped: 0,
         missing_nodes: parts.down.into_iter().map(|down| down.node).collect(),
     };
     let mut failed = parts.unheard;
-    // Results before this time are incomplete, because a node truncated its list.
-    let mut whole_since_ms = 0;
-    for (node, part) in parts.answers {
+    let mut records = Vec::new();
+    for (number, (node, part)) in (0..).zip(parts.answers) {
         match part {
             Ok(found) => {
+                let first = records.len();
+                for (index, record) in found.records.into_iter().enumerate() {
+                    // A node of version 0.2 sends no positions.
+                    let estimated = Position {
+                        at_ms: time(&record),
+                        batch: number,
+                        index,
+                    };
+                    let position = found.positions.get(index).copied().unwrap_or(estimated);
+                    records.push((position, record));
+                }
                 if found.is_truncated {
-                    merged.is_truncated = true;
-                    whole_since_ms = found.records.first().map_or(0, &time).max(whole_since_ms);
+                    // The page ends here, because this node's older records are unknown.
+                    let oldest = records.get(first).map(|(position, _)| *position);
+                    merged.next = merged.next.max(oldest);
                 }
                 if found.is_partial {
                     let error =
@@ -79,7 +91,6 @@ fn merge<T>(parts: NodeResponses<Part<T>>, limit: usize, time: impl Fn(&T) -> u6
                     failed.push(MissingNode { node, error });
                 }
                 merged.dropped += found.dropped;
-                merged.records.extend(found.records);
             }
             Err(error) => failed.push(MissingNode { node, error }),
         }
@@ -89,12 +100,12 @@ fn merge<T>(parts: NodeResponses<Part<T>>, limit: usize, time: impl Fn(&T) -> u6
         merged.missing_nodes.push(node);
     }
     merged.missing_nodes.sort();
-    let records = &mut merged.records;
-    records.retain(|record| time(record) >= whole_since_ms);
-    records.sort_by_key(time);
-    let excess = records.len().saturating_sub(limit);
-    records.drain(..excess);
-    merged.is_truncated |= excess > 0;
+    records.sort_by_key(|(position, _)| *position);
+    if records.len() > limit {
+        merged.next = merged.next.max(Some(records[records.len() - limit].0));
+    }
+    records.retain(|(position, _)| Some(*position) >= merged.next);
+    merged.records = records.into_iter().map(|(_, record)| record).collect();
     merged
 }
 
@@ -105,6 +116,7 @@ mod tests {
     fn found(records: &[u64], is_truncated: bool, is_partial: bool) -> SearchResults<u64> {
         SearchResults {
             records: records.to_vec(),
+            positions: Vec::new(),
             is_truncated,
             is_partial,
             dropped: 1,
@@ -128,7 +140,53 @@ mod tests {
         };
         let merged = merge(parts, 9, |time| *time);
         assert_eq!(merged.records, [5, 6, 7]);
-        assert_eq!((merged.is_truncated, merged.dropped), (true, 2));
+        assert_eq!((merged.next.unwrap().at_ms, merged.dropped), (5, 2));
         assert_eq!(merged.missing_nodes, ["n2", "n3", "n4", "n5"]);
+    }
+
+    /// The page of a node that has twelve records in three milliseconds.
+    fn node_page(batch: u64, before: Option<Position>, limit: usize) -> Part<Position> {
+        let all = (0..12).map(|index: usize| Position {
+            at_ms: index as u64 / 4,
+            batch,
+            index,
+        });
+        let older = all.filter(|position| before.is_none_or(|before| *position < before));
+        let mut older: Vec<_> = older.collect();
+        let records = older.split_off(older.len().saturating_sub(limit));
+        Ok(SearchResults {
+            positions: records.clone(),
+            records,
+            is_truncated: !older.is_empty(),
+            is_partial: false,
+            dropped: 0,
+        })
+    }
+
+    #[test]
+    fn pages_have_each_record_of_all_nodes_once() {
+        for limit in 1..=25 {
+            let mut read = Vec::new();
+            let mut before = None;
+            loop {
+                // The second node ends its pages early, as it does at the size limit.
+                let parts = vec![
+                    ("n1".to_owned(), node_page(1, before, limit)),
+                    ("n2".to_owned(), node_page(2, before, limit.min(5))),
+                ];
+                let page = merge(parts.into(), limit, |record: &Position| record.at_ms);
+                assert!((1..=limit).contains(&page.records.len()), "limit {limit}");
+                read.extend(page.records.into_iter().rev());
+                before = page.next;
+                if before.is_none() {
+                    break;
+                }
+            }
+            assert_eq!(read.len(), 24, "limit {limit}");
+            assert!(
+                read.is_sorted_by(|newer, older| newer > older),
+                "limit {limit}"
+            );
+        }
     }
 }

@@ -92,6 +92,7 @@ mod tests {
         };
         let found = SearchResults {
             records: times.iter().map(line).collect(),
+            positions: Vec::new(),
             is_truncated,
             is_partial: false,
             dropped: 0,

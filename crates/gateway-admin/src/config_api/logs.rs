@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use gateway_core::{Endless, Error, GatewayState, PathParams, Query, routes};
 use http::{HeaderValue, header};
 use monitor::api::CallList;
-use monitor::{Filter, StatusFilter};
+use monitor::{Filter, Position, StatusFilter};
 use protocol::api::Errors;
 use protocol::application::Application;
 use protocol::redaction::redact_text;
@@ -32,7 +32,7 @@ const SEARCH_BYTES_MAX: usize = 256;
 #[serde(rename_all = "camelCase")]
 #[into_params(parameter_in = Query)]
 pub(super) struct LogsQuery {
-    /// Return the lines in the nodes' memory, then stream new ones. Cannot be combined with `untilMs` or `limit`.
+    /// Return the lines in the nodes' memory, then stream new ones. Cannot be combined with `untilMs`, `after` or `limit`.
     #[serde(default)]
     follow: bool,
     /// Only lines that were written while this invocation ran.
@@ -43,6 +43,8 @@ pub(super) struct LogsQuery {
     since_ms: Option<u64>,
     /// Only lines up to this time.
     until_ms: Option<u64>,
+    /// The cursor of the next page, from the header `x-hearth-next` of a request with the same filters.
+    after: Option<String>,
     /// The maximum number of lines, from 1 to 10000 (the default). The newest lines are returned.
     limit: Option<usize>,
 }
@@ -59,6 +61,8 @@ struct SpaceLogsQuery {
     since_ms: Option<u64>,
     /// Only lines up to this time.
     until_ms: Option<u64>,
+    /// The cursor of the next page, from the header `x-hearth-next` of a request with the same filters.
+    after: Option<String>,
     /// The maximum number of lines, from 1 to 10000 (the default). The newest lines are returned.
     limit: Option<usize>,
 }
@@ -81,6 +85,8 @@ struct CallsQuery {
     since_ms: Option<u64>,
     /// Only calls that began up to this time.
     until_ms: Option<u64>,
+    /// The cursor of the next page, from the field `next` of a request with the same filters.
+    after: Option<String>,
     /// The maximum number of calls, from 1 to 1000. Defaults to 100.
     limit: Option<usize>,
 }
@@ -94,6 +100,8 @@ struct LogLine<'a> {
     invocations: Vec<Cow<'a, str>>,
     #[serde(default, borrow)]
     text: Cow<'a, str>,
+    /// Set in the notices about a node's connection, which pass every filter.
+    connected: Option<bool>,
 }
 
 pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
@@ -116,6 +124,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
         (status = 200, description = "The lines", body = String, content_type = "application/x-ndjson", headers(
             ("x-hearth-missing-nodes" = Option<String>, description = "The nodes whose lines are missing, in whole or in part, separated by commas"),
             ("x-hearth-truncated" = Option<String>, description = "`true` if older lines match too"),
+            ("x-hearth-next" = Option<String>, description = "The cursor to pass as `after` for the older lines. Absent on the last page"),
             ("x-hearth-dropped" = Option<String>, description = "The number of lines of that period that nodes could not store")
         )),
         (status = 404, description = "There is no such function", body = Errors),
@@ -139,8 +148,8 @@ pub(super) async fn read_function_logs(
     let id = &function.function_id;
     let follow = query.follow;
     let is_narrowed = query.is_narrowed();
-    if follow && (query.until_ms.is_some() || query.limit.is_some()) {
-        let why = "follow=true cannot be combined with untilMs or limit";
+    if follow && (query.until_ms.is_some() || query.after.is_some() || query.limit.is_some()) {
+        let why = "follow=true cannot be combined with untilMs, after or limit";
         return Err(Error::invalid(why));
     }
     let filter = query.into_filter(&caller, space.clone(), Some(id.clone()), LINES_MAX)?;
@@ -179,6 +188,7 @@ pub(super) async fn read_function_logs(
         (status = 200, description = "The lines", body = String, content_type = "application/x-ndjson", headers(
             ("x-hearth-missing-nodes" = Option<String>, description = "The nodes whose lines are missing, in whole or in part, separated by commas"),
             ("x-hearth-truncated" = Option<String>, description = "`true` if older lines match too"),
+            ("x-hearth-next" = Option<String>, description = "The cursor to pass as `after` for the older lines. Absent on the last page"),
             ("x-hearth-dropped" = Option<String>, description = "The number of lines of that period that nodes could not store")
         )),
     ),
@@ -195,6 +205,7 @@ async fn search_space_logs(
         search: query.search,
         since_ms: query.since_ms,
         until_ms: query.until_ms,
+        after: query.after,
         limit: query.limit,
     };
     let filter = query.into_filter(&caller, space, None, LINES_MAX)?;
@@ -223,6 +234,7 @@ async fn list_calls(
         search: query.search,
         since_ms: query.since_ms,
         until_ms: query.until_ms,
+        after: query.after,
         limit: query.limit.or(Some(CALLS_DEFAULT)),
         ..LogsQuery::default()
     };
@@ -244,6 +256,7 @@ impl LogsQuery {
             || self.search.is_some()
             || self.since_ms.is_some()
             || self.until_ms.is_some()
+            || self.after.is_some()
             || self.limit.is_some()
     }
 
@@ -278,9 +291,18 @@ impl LogsQuery {
             matches_redacted: self.search.is_some() && caller.is_viewer(&space),
             text: self.search,
             invocation: self.invocation,
+            before: self.after.as_deref().map(parse_cursor).transpose()?,
             ..Filter::new(space, limit)
         })
     }
+}
+
+fn parse_cursor(text: &str) -> Result<Position, Error> {
+    text.parse().map_err(|_| {
+        Error::invalid(format!(
+            "after is {text:?}, expected the cursor of the previous page"
+        ))
+    })
 }
 
 fn status_filter(text: &str) -> Result<StatusFilter, Error> {
@@ -352,7 +374,10 @@ async fn search(shared: &GatewayState, filter: Filter) -> Result<Response, Error
     }
     let mut response = respond(Body::from(body), &found.missing_nodes);
     let fields = response.headers_mut();
-    if found.is_truncated {
+    if let Some(next) = found.next {
+        let next =
+            HeaderValue::try_from(next.to_string()).expect("a cursor has only digits and hyphens");
+        fields.insert("x-hearth-next", next);
         fields.insert("x-hearth-truncated", HeaderValue::from_static("true"));
     }
     if found.dropped > 0 {
@@ -388,6 +413,9 @@ fn selected_lines(lines: &[u8], filter: &Filter) -> Bytes {
     };
     let selected = lines.split_inclusive(|byte| *byte == b'\n').filter(|line| {
         serde_json::from_slice::<LogLine<'_>>(line).is_ok_and(|line| {
+            if line.connected.is_some() {
+                return true;
+            }
             line.at_ms >= filter.since_ms
                 && invocation
                     .is_none_or(|id| line.invocations.iter().any(|invocation| invocation == id))
@@ -421,6 +449,23 @@ mod tests {
         assert_eq!(select(Some("a"), None), expected.as_bytes());
         assert_eq!(select(None, Some("bOTH")), format!("{}\n", lines[2]));
         assert_eq!(select(Some("c"), None), "");
+    }
+
+    #[test]
+    fn notice_about_a_lost_node_passes_every_filter() {
+        let notice = br#"{"at_ms":1,"text":"lost the connection","connected":false}"#;
+        let mut filter = Filter::new(Space::default_space(), 1);
+        filter.since_ms = 2;
+        filter.text = Some("other".to_owned());
+        assert_eq!(selected_lines(notice, &filter), &notice[..]);
+    }
+
+    #[test]
+    fn malformed_cursor_is_rejected() {
+        assert_eq!(parse_cursor("1-2-3").unwrap().to_string(), "1-2-3");
+        for text in ["", "1", "1-2", "1-2-3-4", "a-b-c", "-1-2"] {
+            assert!(parse_cursor(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -7,7 +7,10 @@ use protocol::time::unix_ms;
 use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
-use crate::api::{Activity, FunctionActivity, NodeActivity, Placement, QueueDepth, ResourceUsage};
+use crate::api::{
+    Activity, FunctionActivity, HistoryRange, MissingNode, NodeActivity, Placement, QueueDepth,
+    ResourceUsage,
+};
 use crate::history::{Counts, round};
 use crate::requests::NodeResponses;
 use crate::{Monitor, Scope};
@@ -20,6 +23,9 @@ pub struct NodeReport {
     functions: Vec<(FunctionKey, FunctionReport)>,
     dead_letters: usize,
     store_staleness_seconds: f64,
+    /// Why the counts of the last hour are incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gap: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -58,19 +64,12 @@ impl Monitor {
             placement.usage = usage.get(&key).copied();
             functions.entry(key).or_default().placement = placement;
         }
-        if let Ok(workflows) = self.emitter.workflows() {
-            let registry = self.control.registry.get();
-            for (key, failed) in workflows.failed_last_hour() {
-                if registry.function(&key.0, &key.1).is_some() {
-                    functions.entry(key).or_default().failed_workflows_last_hour = failed;
-                }
-            }
-        }
         let sampled = self.sampled.lock();
         for (key, series) in &sampled.history.functions {
             let report = functions.entry(key.clone()).or_default();
             report.now = sampled.history.now(series);
             (report.calls_last_hour, report.errors_last_hour) = series.last_hour();
+            report.failed_workflows_last_hour = series.failed_workflows();
         }
         for backlog in &sampled.backlogs {
             let key = (backlog.space.clone(), backlog.function_id.clone());
@@ -97,6 +96,7 @@ impl Monitor {
             functions: functions.into_iter().collect(),
             dead_letters: self.emitter.queue().stats().dead,
             store_staleness_seconds: self.control.view.store_staleness().as_secs_f64(),
+            gap: sampled.gaps.own(HistoryRange::Hour, now_ms()),
         }
     }
 
@@ -165,7 +165,12 @@ impl Monitor {
 pub(crate) fn merge(reports: &NodeResponses<NodeReport>, scope: &Scope) -> Activity {
     let mut total = Counts::default();
     let mut functions = BTreeMap::<_, Vec<_>>::new();
+    let mut gaps = Vec::new();
     for (node, report) in &reports.answers {
+        if let Some(error) = report.gap.clone() {
+            let node = node.clone();
+            gaps.push(MissingNode { node, error });
+        }
         if *scope == Scope::Cluster {
             total.add(&report.now);
         }
@@ -191,6 +196,7 @@ pub(crate) fn merge(reports: &NodeResponses<NodeReport>, scope: &Scope) -> Activ
             .map(|(key, reports)| merge_function(key, reports))
             .collect(),
         missing: reports.missing(),
+        gaps,
         ..Activity::default()
     }
 }

@@ -5,18 +5,22 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use actors::calls::{FAILURES_MAX, FailedCall, FunctionKey, Sample};
 use serde::{Deserialize, Serialize};
+use support::clock::now_ms;
 
 use crate::api::{CallFailure, CallHistory, HistoryRange, MissingNode};
 use crate::requests::NodeResponses;
 use crate::{Monitor, Scope};
 
 mod counts;
+mod gaps;
+mod restore;
 mod saved;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use counts::{Counts, round};
-pub(crate) use saved::UnsavedCounts;
+pub(crate) use gaps::Gaps;
+pub(crate) use saved::SavedCounts;
 
 const STEPS: u64 = 60;
 /// The number of finished short steps that current rates cover, in addition to the step in progress.
@@ -36,7 +40,7 @@ pub(crate) struct History {
 pub(crate) struct Series {
     recent: Ring,
     hour: Ring,
-    failures: VecDeque<FailedCall>,
+    failures: VecDeque<CallFailure>,
 }
 
 /// The steps that had calls, by number.
@@ -51,26 +55,67 @@ pub struct HistoryPart {
     /// Calls per second, by step.
     steps: BTreeMap<u64, Counts>,
     failures: Vec<CallFailure>,
-    /// The error from reading the node's saved steps.
+    /// Why the steps are incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
 
 impl History {
-    /// Adds the samples of one second.
-    pub(crate) fn add(&mut self, at_ms: u64, samples: Vec<(Option<FunctionKey>, Sample)>) {
+    /// Adds the counts of one second.
+    pub(crate) fn add(&mut self, at_ms: u64, added: Vec<(Option<FunctionKey>, Counts)>) {
         self.at_ms = at_ms;
-        for (key, sample) in samples {
-            let counts = Counts::of(&sample);
+        for (key, counts) in added {
             self.total.add(at_ms, &counts);
-            let Some(key) = key else { continue };
-            let series = self.functions.entry(key).or_default();
-            series.add(at_ms, &counts);
-            series.failures.extend(sample.details.failures);
-            series
-                .failures
-                .drain(..series.failures.len().saturating_sub(FAILURES_MAX));
+            if let Some(key) = key {
+                self.functions.entry(key).or_default().add(at_ms, &counts);
+            }
         }
+    }
+
+    /// Keeps the last failed calls of each function.
+    pub(crate) fn add_failures(&mut self, samples: &[(Option<FunctionKey>, Sample)]) {
+        for (key, sample) in samples {
+            if let Some(series) = key.as_ref().and_then(|key| self.functions.get_mut(key)) {
+                series.add_failures(sample.details.failures.iter().map(to_api));
+            }
+        }
+    }
+
+    /// Adds a step that an earlier process saved for a function, or for the total.
+    fn restore(
+        &mut self,
+        key: Option<FunctionKey>,
+        range: HistoryRange,
+        at_ms: u64,
+        counts: &Counts,
+    ) {
+        let series = match key {
+            Some(key) => self.functions.entry(key).or_default(),
+            None => &mut self.total,
+        };
+        let ring = match range {
+            HistoryRange::Recent => &mut series.recent,
+            _ => &mut series.hour,
+        };
+        ring.0
+            .entry(at_ms / range.step_ms())
+            .or_default()
+            .add(counts);
+    }
+
+    /// Puts the failed calls of an earlier process before the others.
+    fn restore_failures(&mut self, key: &FunctionKey, earlier: VecDeque<CallFailure>) {
+        if let Some(series) = self.functions.get_mut(key) {
+            let later = std::mem::replace(&mut series.failures, earlier);
+            series.add_failures(later);
+        }
+    }
+
+    /// The functions that had errors in the last hour.
+    fn failing(&self) -> Vec<FunctionKey> {
+        let all = self.functions.iter();
+        let failing = all.filter(|(_, series)| series.last_hour().1 > 0);
+        failing.map(|(key, _)| key.clone()).collect()
     }
 
     /// Removes expired steps, and functions that were deleted or have no steps left.
@@ -124,7 +169,7 @@ impl History {
                     .add_divided(counts, seconds as f64);
             }
             if matches!(scope, Scope::Function(..)) {
-                part.failures.extend(series.failures.iter().map(to_api));
+                part.failures.extend(series.failures.iter().cloned());
             }
         }
         part
@@ -146,6 +191,17 @@ impl Series {
         steps.fold((0, 0), |(calls, errors), step| {
             (calls + step.calls as u64, errors + step.errors as u64)
         })
+    }
+
+    /// The workflows that failed in the last hour.
+    pub(crate) fn failed_workflows(&self) -> u64 {
+        self.hour.0.values().map(|step| step.failed_workflows).sum()
+    }
+
+    fn add_failures(&mut self, failures: impl IntoIterator<Item = CallFailure>) {
+        self.failures.extend(failures);
+        let excess = self.failures.len().saturating_sub(FAILURES_MAX);
+        self.failures.drain(..excess);
     }
 
     fn add(&mut self, at_ms: u64, counts: &Counts) {
@@ -188,6 +244,11 @@ impl HistoryRange {
         }
     }
 
+    /// When the first step of the range began.
+    fn start_ms(self, now_ms: u64) -> u64 {
+        (now_ms / self.step_ms() + 1).saturating_sub(self.steps()) * self.step_ms()
+    }
+
     /// Returns whether this range is read from the log store.
     pub(crate) fn is_saved(self) -> bool {
         matches!(self, Self::Day | Self::Week)
@@ -199,7 +260,17 @@ impl Monitor {
         if range.is_saved() {
             return self.saved_history(scope, range).await;
         }
-        self.sampled.lock().history.part(scope, range)
+        let sampled = self.sampled.lock();
+        HistoryPart {
+            error: sampled.gaps.own(range, now_ms()),
+            ..sampled.history.part(scope, range)
+        }
+    }
+
+    /// The nodes that have left the cluster within the last hour.
+    pub(crate) fn departed_nodes(&self) -> Vec<MissingNode> {
+        let members = self.members.borrow().clone();
+        self.sampled.lock().gaps.departed(&members)
     }
 }
 

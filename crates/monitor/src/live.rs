@@ -66,6 +66,7 @@ impl Monitor {
             let reports = self.live.reports.get(tick, (), Box::pin(gather)).await;
             let mut merged = activity::merge(&reports, scope);
             self.mark_paused(&mut merged);
+            merged.gaps.extend(self.departed_nodes());
             if *scope == Scope::Cluster {
                 self.add_nodes(&mut merged, &reports);
             }
@@ -90,8 +91,9 @@ impl Monitor {
                 range,
             };
             let peers = self.control.peers.within(kind.timeout()).ask_all(&request);
-            let parts =
+            let mut parts =
                 NodeResponses::gather(&self.control, peers, self.history_here(scope, range)).await;
+            parts.down.extend(self.departed_nodes());
             encode(&history::merge(parts, range))
         };
         self.live

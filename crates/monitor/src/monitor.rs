@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::MissedTickBehavior;
 
 use crate::export::Exporter;
-use crate::history::{History, UnsavedCounts};
+use crate::history::{Counts, Gaps, History, SavedCounts};
 use crate::live::Live;
 use crate::usage::UsageTable;
 
@@ -49,7 +49,8 @@ pub struct Monitor {
 #[derive(Debug, Default)]
 pub(crate) struct SamplerState {
     pub(crate) history: History,
-    pub(crate) unsaved: UnsavedCounts,
+    pub(crate) saved: SavedCounts,
+    pub(crate) gaps: Gaps,
     pub(crate) backlogs: Vec<Backlog>,
     /// The work that waits in the groups of the whole cluster. Empty on all nodes but one.
     pub(crate) groups: Vec<GroupBacklog>,
@@ -111,6 +112,7 @@ impl Monitor {
     /// Moves the node's counts into the history and the metrics, and measures its instances, until the future is dropped.
     pub async fn run_sampler(self: Arc<Self>) {
         tokio::join!(
+            Box::pin(self.restore_history()),
             self.sample_calls(),
             self.sample_usage(),
             self.sample_groups()
@@ -137,11 +139,15 @@ impl Monitor {
             if round.is_multiple_of(SAMPLES_PER_SWEEP) {
                 self.control.availability.sample();
                 let placements = self.placements();
+                let members = self.members.borrow().clone();
                 let mut sampled = self.sampled.lock();
+                sampled.gaps.observe(&members, now_ms());
                 exporter.set_gauges(&placements, &sampled.backlogs, &sampled.groups);
                 let registry = self.control.registry.get();
-                let is_registered = |key: &FunctionKey| registry.function(&key.0, &key.1).is_some();
-                sampled.unsaved.retain(is_registered);
+                let is_registered = |key: &FunctionKey| {
+                    !registry.is_loaded || registry.function(&key.0, &key.1).is_some()
+                };
+                sampled.saved.retain(is_registered);
                 self.control.calls.results().sweep(is_registered);
                 if let Ok(workflows) = self.emitter.workflows() {
                     workflows.results().sweep(is_registered);
@@ -156,9 +162,18 @@ impl Monitor {
     fn add_samples(&self, samples: Vec<(Option<FunctionKey>, Sample)>) {
         let at_ms = now_ms();
         let disk = self.control.output.disk();
+        let calls = samples.iter();
+        let calls = calls.map(|(key, sample)| (key.clone(), Counts::of(sample)));
+        let mut counts: Vec<_> = calls.collect();
+        if let Ok(workflows) = self.emitter.workflows() {
+            for (key, failed) in workflows.take_failures() {
+                counts.push((Some(key), Counts::of_failed_workflows(failed)));
+            }
+        }
         let mut sampled = self.sampled.lock();
-        sampled.unsaved.add(disk, at_ms, &samples);
-        sampled.history.add(at_ms, samples);
+        sampled.saved.add(disk, at_ms, &counts);
+        sampled.history.add(at_ms, counts);
+        sampled.history.add_failures(&samples);
     }
 }
 
@@ -168,7 +183,10 @@ impl Drop for SaveOnDrop<'_> {
             control, sampled, ..
         } = self.0;
         self.0.add_samples(control.calls.take());
-        sampled.lock().unsaved.save(control.output.disk());
+        sampled
+            .lock()
+            .saved
+            .save_heartbeat(control.output.disk(), true);
     }
 }
 

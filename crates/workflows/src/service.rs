@@ -141,9 +141,9 @@ impl Workflows {
         &self.results
     }
 
-    /// How many workflows of each function this node has ended as failed or timed out in the last hour.
-    pub fn failed_last_hour(&self) -> BTreeMap<FunctionKey, u64> {
-        self.failures.last_hour(now_ms())
+    /// How many workflows of each function this node has ended as failed or timed out since the previous call.
+    pub fn take_failures(&self) -> BTreeMap<FunctionKey, u64> {
+        self.failures.take()
     }
 
     /// Stores a checkpoint and returns the response body. If `sender` is set, the execution must belong to that

@@ -26,6 +26,8 @@ pub struct Activity {
     pub dead_letters: Option<usize>,
     /// The nodes that did not report.
     pub missing: Vec<MissingNode>,
+    /// The nodes whose counts of the last hour are incomplete, for example after a crash. Current rates are not affected.
+    pub gaps: Vec<MissingNode>,
 }
 
 /// Call rates and latencies over a period.
@@ -195,7 +197,7 @@ pub struct CallHistory {
     pub steps: Vec<CallRates>,
     /// The last failed calls, newest first; only in the history of one function.
     pub failures: Vec<CallFailure>,
-    /// The nodes that did not report.
+    /// The nodes whose calls are missing, in whole or in part.
     pub missing: Vec<MissingNode>,
 }
 

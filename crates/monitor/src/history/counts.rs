@@ -17,6 +17,9 @@ pub(crate) struct Counts {
     pub(crate) forwards: BTreeMap<String, f64>,
     /// Calls, by duration bucket.
     durations: BTreeMap<u8, f64>,
+    /// Workflows that failed or timed out. This is always a count, never a rate.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) failed_workflows: u64,
 }
 
 impl Counts {
@@ -33,11 +36,20 @@ impl Counts {
                 .map(|(peer, count)| (peer.to_string(), *count as f64))
                 .collect(),
             durations: durations.collect(),
+            failed_workflows: 0,
+        }
+    }
+
+    pub(crate) fn of_failed_workflows(failed_workflows: u64) -> Self {
+        Self {
+            failed_workflows,
+            ..Self::default()
         }
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
         self.add_divided(other, 1.0);
+        self.failed_workflows += other.failed_workflows;
     }
 
     pub(crate) fn add_divided(&mut self, other: &Self, divisor: f64) {
@@ -73,6 +85,10 @@ impl Counts {
         }
         None
     }
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// Rounds to three decimals, which keeps JSON short.

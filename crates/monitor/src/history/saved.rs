@@ -1,71 +1,130 @@
-//! The last week of calls. Counts are saved to the log store every five minutes, and the current period is kept in
-//! memory.
+//! Saves counts to the log store every second, so that they survive `kill -9`, and reads the last day or week from there.
 
 use std::collections::{BTreeMap, HashMap};
 
-use actors::calls::{FunctionKey, Sample};
-use log_store::LogStore;
+use actors::calls::FunctionKey;
+use log_store::{CountSeries, LogStore};
+use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
 use super::{Counts, HistoryPart};
 use crate::api::HistoryRange;
 use crate::{Monitor, Scope};
 
-const PERIOD_MS: u64 = 300_000;
+/// The current period of each saved series.
+#[derive(Debug)]
+pub(crate) struct SavedCounts {
+    five_seconds: Period,
+    minute: Period,
+    five_minutes: Period,
+    /// The time of the first sample.
+    process_ms: Option<u64>,
+}
 
-/// The counts of the current period, by function. The key `None` holds the total.
-#[derive(Debug, Default)]
-pub(crate) struct UnsavedCounts {
-    start_ms: u64,
+/// Saved once a minute, and when the node stops. An idle node saves it too, since it can get calls just before a crash.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Heartbeat {
+    /// Identifies the process by the time of its first sample.
+    pub(super) process_ms: u64,
+    /// Whether the process has saved all its counts and stopped.
+    pub(super) is_final: bool,
+}
+
+#[derive(Debug)]
+struct Period {
+    series: CountSeries,
+    len_ms: u64,
+    /// The time of the period's first sample. If the clock is set back, a repeated period thus gets a record of its own.
+    opened_ms: u64,
+    /// The counts so far, by function. The key `None` holds the total.
     counts: HashMap<Option<FunctionKey>, Counts>,
 }
 
-impl UnsavedCounts {
-    /// Adds the samples of one second. Saves the previous period first, if it has ended.
+impl Default for SavedCounts {
+    fn default() -> Self {
+        let period = |series, len_ms| Period {
+            series,
+            len_ms,
+            opened_ms: 0,
+            counts: HashMap::new(),
+        };
+        Self {
+            five_seconds: period(CountSeries::FiveSeconds, HistoryRange::Recent.step_ms()),
+            minute: period(CountSeries::Minutes, HistoryRange::Hour.step_ms()),
+            five_minutes: period(CountSeries::FiveMinutes, 300_000),
+            process_ms: None,
+        }
+    }
+}
+
+impl SavedCounts {
+    /// Adds the counts of one second, and saves the sums that have changed.
     pub(crate) fn add(
         &mut self,
         disk: &LogStore,
         at_ms: u64,
-        samples: &[(Option<FunctionKey>, Sample)],
+        added: &[(Option<FunctionKey>, Counts)],
     ) {
-        let start_ms = at_ms - at_ms % PERIOD_MS;
-        if start_ms != self.start_ms {
-            self.save(disk);
-            self.start_ms = start_ms;
+        let minute_ms = self.minute.opened_ms;
+        for period in self.periods() {
+            period.add(disk, at_ms, added);
         }
-        for (key, sample) in samples {
-            let mut counts = Counts::of(sample);
-            counts.forwards.clear();
-            self.counts.entry(None).or_default().add(&counts);
-            if key.is_some() {
-                self.counts.entry(key.clone()).or_default().add(&counts);
-            }
+        if self.minute.opened_ms != minute_ms {
+            self.save_heartbeat(disk, false);
         }
     }
 
-    pub(crate) fn save(&mut self, disk: &LogStore) {
-        for (key, counts) in self.counts.drain() {
-            disk.add_counts(key, self.start_ms, &counts);
-        }
+    pub(crate) fn save_heartbeat(&mut self, disk: &LogStore, is_final: bool) {
+        let at_ms = self.minute.opened_ms;
+        let heartbeat = Heartbeat {
+            process_ms: *self.process_ms.get_or_insert(at_ms),
+            is_final,
+        };
+        disk.set_counts(CountSeries::Heartbeats, None, at_ms, &heartbeat);
     }
 
     pub(crate) fn retain(&mut self, is_registered: impl Fn(&FunctionKey) -> bool) {
-        let counts = &mut self.counts;
-        counts.retain(|key, _| key.as_ref().is_none_or(&is_registered));
+        for period in self.periods() {
+            let counts = &mut period.counts;
+            counts.retain(|key, _| key.as_ref().is_none_or(&is_registered));
+        }
     }
 
-    fn sum(&self, scope: &Scope) -> Counts {
-        let mut sum = Counts::default();
-        for (key, counts) in &self.counts {
-            let is_selected = match (scope, key) {
-                (Scope::Cluster, _) => key.is_none(),
-                (_, key) => key.as_ref().is_some_and(|key| scope.contains(key)),
-            };
-            if is_selected {
-                sum.add(counts);
+    fn periods(&mut self) -> [&mut Period; 3] {
+        [
+            &mut self.five_seconds,
+            &mut self.minute,
+            &mut self.five_minutes,
+        ]
+    }
+}
+
+impl Period {
+    fn add(&mut self, disk: &LogStore, at_ms: u64, added: &[(Option<FunctionKey>, Counts)]) {
+        if at_ms / self.len_ms != self.opened_ms / self.len_ms {
+            self.opened_ms = at_ms;
+            self.counts.clear();
+        }
+        for (key, counts) in added {
+            self.counts.entry(None).or_default().add(counts);
+            if key.is_some() {
+                self.counts.entry(key.clone()).or_default().add(counts);
+                self.save(disk, key.clone());
             }
         }
-        sum
+        if !added.is_empty() {
+            self.save(disk, None);
+        }
+    }
+
+    fn save(&mut self, disk: &LogStore, key: Option<FunctionKey>) {
+        let counts = self.counts.entry(key.clone()).or_default();
+        if self.series == CountSeries::FiveMinutes {
+            // The charts of a day or a week use neither, and version 0.2 cannot read failed workflows.
+            counts.forwards.clear();
+            counts.failed_workflows = 0;
+        }
+        disk.set_counts(self.series, key, self.opened_ms, &*counts);
     }
 }
 
@@ -87,13 +146,8 @@ impl Monitor {
         let disk = self.control.output.disk();
         let saved = disk.sum_counts(names, since_ms, add).await;
         let error = saved.as_ref().err().map(ToString::to_string);
-        let mut sums = saved.unwrap_or_default();
+        let sums = saved.unwrap_or_default();
         let sampled = self.sampled.lock();
-        add(
-            &mut sums,
-            sampled.unsaved.start_ms,
-            sampled.unsaved.sum(scope),
-        );
         let mut steps = BTreeMap::<u64, Counts>::new();
         for (step, counts) in &sums {
             let seconds = (now_ms.saturating_sub(step * step_ms) / 1_000 + 1).min(step_ms / 1_000);

@@ -16,7 +16,8 @@ fn steady(seconds: u64, calls: u64, micros: u64) -> History {
             durations: vec![(buckets::of(micros), calls)],
             ..Sample::default()
         };
-        history.add(START_MS + second * 1_000, vec![(Some(key()), sample)]);
+        let counts = vec![(Some(key()), Counts::of(&sample))];
+        history.add(START_MS + second * 1_000, counts);
         history.sweep(|_| true);
     }
     history
@@ -61,4 +62,29 @@ fn history_is_bounded_and_forgets_idle_functions() {
     history.add(START_MS + 3 * 3_600_000, Vec::new());
     history.sweep(|_| true);
     assert!(!history.has(&key()));
+}
+
+#[test]
+fn restored_steps_add_to_those_of_this_process() {
+    let mut history = steady(10, 1, 1_000);
+    let mut earlier = Counts::of_failed_workflows(2);
+    (earlier.calls, earlier.errors) = (50.0, 5.0);
+    for at_ms in [START_MS - 600_000, START_MS] {
+        history.restore(Some(key()), HistoryRange::Hour, at_ms, &earlier);
+    }
+    let series = &history.functions[&key()];
+    assert_eq!(series.last_hour(), (110, 10));
+    assert_eq!(series.failed_workflows(), 4);
+    assert_eq!(history.now(series).to_rates().calls_per_second, 1.0);
+    assert_eq!(history.failing(), [key()]);
+}
+
+#[test]
+fn counts_without_failed_workflows_are_stored_as_in_version_0_2() {
+    type Earlier = (f64, f64, BTreeMap<String, f64>, BTreeMap<u8, f64>);
+    let stored = rmp_serde::to_vec(&Counts::default()).unwrap();
+    let earlier: Earlier = rmp_serde::from_slice(&stored).unwrap();
+    let stored = rmp_serde::to_vec(&earlier).unwrap();
+    let read: Counts = rmp_serde::from_slice(&stored).unwrap();
+    assert_eq!(read.failed_workflows, 0);
 }

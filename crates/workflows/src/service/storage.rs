@@ -403,7 +403,7 @@ fn report(head: &Head, failures: &Failures, results: &ResultLog) {
     if head.status.is_failure() {
         // Omit the error, because its text comes from the function.
         tracing::info!(execution = %head.id, space = %head.space, function = %head.function_id, status, "workflow failed");
-        failures.add(function.clone(), now_ms());
+        failures.add(function.clone());
         results.add(
             function,
             WorkKind::Workflow,

@@ -350,7 +350,7 @@ impl Executions {
         key: &str,
         payload: &str,
     ) -> Result<KeyLookup, Error> {
-        let Some(entry) = self.store.get(key).await? else {
+        let Some(entry) = self.reads.get(key).await? else {
             return Ok(KeyLookup::Free(Precondition::Absent));
         };
         let at = Precondition::At(entry.revision);

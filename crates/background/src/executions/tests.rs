@@ -567,3 +567,24 @@ async fn execution_keeps_fields_of_a_later_version() {
     assert_eq!(record["status"], "succeeded");
     assert_eq!(record["later"], 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_keys_of_a_batch_are_not_read_one_by_one() {
+    let cluster = three_nodes();
+    let store = Arc::new(store::FaultyStore::default());
+    let settings = cluster.nodes[0].settings().clone();
+    let node = Executions::new(Arc::clone(&store) as _, settings, "n0".into());
+    let keys = Vec::from_iter((0..200).map(|number| format!("key-{number}")));
+    let now = SystemTime::now();
+    let news = Vec::from_iter(
+        keys.iter()
+            .map(|key| cluster.new_at(now, Some((key.as_str(), "1")))),
+    );
+    let accepted = futures_util::future::join_all(news.iter().map(|new| node.accept(new))).await;
+    assert!(
+        accepted
+            .iter()
+            .all(|outcome| matches!(outcome, Ok(Accepted::New(_))))
+    );
+    assert_eq!(store.reads.load(std::sync::atomic::Ordering::SeqCst), 0);
+}

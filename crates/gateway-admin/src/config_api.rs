@@ -41,6 +41,7 @@ pub(crate) mod drain;
 mod etag;
 mod event_steps;
 mod event_types;
+mod execution_results;
 mod execution_search;
 pub(crate) mod executions;
 mod filter;
@@ -188,6 +189,7 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<GatewayState>> {
     OpenApiRouter::new()
         .routes(routes!(executions::list))
         .routes(routes!(executions::read, executions::cancel))
+        .routes(routes!(execution_results::read_many))
         .routes(routes!(executions::retry))
         .routes(routes!(executions::delete))
         .routes(routes!(groups::list_events))
@@ -222,6 +224,7 @@ fn all_records() -> OpenApiRouter<Arc<GatewayState>> {
         .merge(records::routes::<CorsRecord>())
         .merge(records::routes::<Domain>())
         .merge(records::routes::<ScheduleRecord>())
+        .routes(routes!(schedules::run))
         .routes(routes!(run::run))
         .routes(routes!(run::exec))
         .routes(routes!(connect::connect))

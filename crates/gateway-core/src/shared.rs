@@ -88,6 +88,9 @@ pub struct GatewayState {
     pub tasks: TaskTracker,
     /// Cancelled when the node stops accepting clients, to stop responses that would otherwise never finish.
     pub closing: CancellationToken,
+    /// Cancelled when a stopping node begins to wait for its running requests, at the latest with `closing`. Requests
+    /// that wait for executions then respond at once.
+    pub ends_waits: CancellationToken,
     /// Applies changes to functions, aliases and secrets, and runs releases.
     pub changes: releases::ChangeService,
 }

@@ -1,5 +1,5 @@
-//! Limits each user's or space's share of the config requests, live streams and WebSockets. Admins are not counted, and
-//! some capacity is reserved for them.
+//! Limits each user's or space's share of the config requests, live streams, waits for executions and WebSockets. Admins
+//! are not counted for the first two, and some capacity is reserved for them.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -24,6 +24,8 @@ pub struct Shares {
     pub config: Arc<SharedLimit>,
     /// The monitor's live streams.
     pub live: Arc<SharedLimit>,
+    /// Requests that wait for executions, by space. Each holds a connection that a call could need.
+    waits: Arc<SharedLimit>,
     /// Open WebSockets, by the space of their function.
     websockets: Arc<SharedLimit>,
     /// The number of WebSockets that completed their handshake, and so need no more file descriptors.
@@ -77,6 +79,7 @@ impl Shares {
                 connections / 4 * 3,
             ),
             live: SharedLimit::new("live streams", streams / 8, streams / 4 * 3),
+            waits: SharedLimit::new("waits for executions", connections / 2, connections / 4 * 3),
             websockets: SharedLimit::new(
                 "WebSockets (limits.websockets_per_space_max)",
                 limits.websockets_per_space_max,
@@ -109,6 +112,12 @@ impl Shares {
         );
         self.visitors
             .enter_up_to(ShareOwner::Visitor(name), (capacity / 2).max(1))
+    }
+
+    /// Counts a request that waits for executions. Returns `None` if the space or the node has reached its limit.
+    pub fn enter_wait(&self, space: &Space) -> Option<SharePermit> {
+        let owner = ShareOwner::Space(space.to_string());
+        self.waits.enter(Some(owner)).ok()
     }
 
     /// Counts a WebSocket against a space.

@@ -145,6 +145,8 @@ pub struct RunningEdge {
     clients: Connections,
     instances: Connections,
     instances_closing: CancellationToken,
+    /// See [`GatewayState::ends_waits`].
+    ends_waits: CancellationToken,
     /// The tokens of the same names in the client listeners' surfaces.
     ends_keep_alive: Vec<CancellationToken>,
     stops_accepting: Vec<CancellationToken>,
@@ -346,6 +348,7 @@ impl Edge {
             queued_age_max: settings.queue.max_age,
             start_timeout: settings.node.start_timeout,
             tasks,
+            ends_waits: closing.child_token(),
             closing,
         });
         certificates.domains.get_or_init(|| Arc::clone(&shared));
@@ -452,6 +455,12 @@ impl Edge {
         }
         let alerts = send_alerts(Arc::clone(&self.shared));
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(alerts));
+        let completions = Arc::clone(self.shared.emitter.jobs().completions());
+        tracker.spawn(
+            shutdown
+                .clone()
+                .run_until_cancelled_owned(completions.run()),
+        );
         let sweep = join_tokens::sweep(Arc::clone(&self.shared));
         tracker.spawn(shutdown.clone().run_until_cancelled_owned(sweep));
         let sweep = Box::pin(releases::sweep(self.shared.changes.clone()));
@@ -471,6 +480,7 @@ impl Edge {
             clients,
             instances,
             instances_closing,
+            ends_waits: self.shared.ends_waits.clone(),
             ends_keep_alive,
             stops_accepting,
             open_files: self.open_files,
@@ -496,6 +506,7 @@ impl RunningEdge {
     /// Waits until the client requests that are running now have finished, or the deadline passes. New requests are still
     /// served, but not awaited, and neither are WebSockets and other endless responses.
     pub async fn finish_running_requests(&self, deadline: Instant) {
+        self.ends_waits.cancel();
         // Otherwise a connection that is in constant use would never be seen without a request.
         self.ends_keep_alive
             .iter()

@@ -16,8 +16,9 @@ use utoipa::{IntoParams, ToSchema};
 use workflows::ErrorObject;
 
 use super::JsonLine;
+use super::execution_results::{job_detail, wait_for_any};
 use super::execution_search::search;
-use super::workflows::{add_to_page, check_name, detail, find};
+use super::workflows::{add_to_page, check_name, find, read_detail};
 
 /// The default and the maximum number of executions on a page.
 const PAGE_LEN: usize = 100;
@@ -46,6 +47,8 @@ pub(crate) struct Page {
     search: Option<String>,
     /// Only executions with this status: `queued`, `running`, `succeeded` and so on.
     status: Option<String>,
+    /// `true` for only the executions that are waiting for their earliest start time, `false` for only the others.
+    delayed: Option<bool>,
     /// Only executions that were accepted since this time, in milliseconds since 1970.
     since: Option<u64>,
     /// Only executions after this one: `next` of the previous page.
@@ -53,6 +56,14 @@ pub(crate) struct Page {
     /// The maximum number of executions to return. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Wait {
+    /// How long to wait for the execution to finish, such as `30s`, and at most `60s`. Check `status` in the response.
+    #[param(example = "30s")]
+    wait: Option<String>,
 }
 
 /// List the executions of a space, newest first.
@@ -103,6 +114,7 @@ impl Page {
             function_id,
             group: self.group,
             status: self.status.as_deref().map(parse_status).transpose()?,
+            is_delayed: self.delayed,
             since_ms: self.since,
             workflow_name: self.name.clone(),
         };
@@ -144,7 +156,7 @@ impl Page {
     operation_id = "read_execution",
     path = "/v1/spaces/{space}/executions/{id}",
     tag = "executions",
-    params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
+    params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id"), Wait),
     responses(
         (status = 200, description = "The execution", body = ExecutionDetail),
         (status = 404, description = "There is no such execution", body = ErrorBody),
@@ -153,31 +165,40 @@ impl Page {
 pub(super) async fn read(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id)): PathParams<(String, String)>,
+    Query(query): Query<Wait>,
 ) -> Result<JsonLine<api::ExecutionDetail>, Error> {
     let (space, id) = parse_path(&space, &id)?;
     let executions = shared.emitter.executions();
-    let found = executions.get(&space, id).await;
-    if let Err(executions::Error::NotFound { .. }) = found
-        && let Some(workflows) = find(&shared, &space, id).await?
-    {
-        let bytes_max =
-            usize::try_from(executions.settings().result_max.as_u64()).unwrap_or(usize::MAX);
-        return Ok(JsonLine(
-            workflows
-                .read(&space, id, |state| detail(state, bytes_max))
-                .await?,
-        ));
+    let mut finished = None;
+    if let Some(wait) = query.wait {
+        let wait = api::parse_wait(&wait).map_err(Error::invalid)?;
+        let mut results = Box::pin(wait_for_any(&shared, &space, &[id], wait)).await?;
+        finished = results.finished.pop();
     }
-    let (execution, result) = found?;
-    let payload = executions.payload(&execution).await?;
-    let function_id = &execution.function_id;
-    let logs = format!("/v1/spaces/{space}/functions/{function_id}/logs?invocation={id}");
-    Ok(JsonLine(api::ExecutionDetail {
-        execution,
-        result,
-        payload,
-        logs,
-    }))
+    let mut detail = match finished {
+        Some(detail) => detail,
+        None => read_current(&shared, &space, id).await?,
+    };
+    if detail.execution.workflow.is_none() {
+        detail.payload = executions.payload(&detail.execution).await?;
+    }
+    Ok(JsonLine(detail))
+}
+
+/// Reads a workflow, or a job without its payload.
+async fn read_current(
+    shared: &GatewayState,
+    space: &Space,
+    id: ExecutionId,
+) -> Result<ExecutionDetail, Error> {
+    let found = shared.emitter.executions().get(space, id).await;
+    if let Err(executions::Error::NotFound { .. }) = found
+        && let Some(detail) = read_detail(shared, space, id).await?
+    {
+        return Ok(detail);
+    }
+    let (job, result) = found?;
+    Ok(job_detail(job, result))
 }
 
 /// Cancel a queued or running execution.

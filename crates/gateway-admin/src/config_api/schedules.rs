@@ -1,19 +1,23 @@
-//! Schedules: their records, and when they were and will be due.
+//! Schedules: their records, when they were and will be due, and runs on request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::extract::State;
+use background::{emit, event_keys};
 use catalog::progress::Progress;
 use catalog::{Catalog, Versioned};
-use gateway_core::Error;
-use protocol::ScheduleRecord;
-use protocol::api::{FiredSlot, Schedule, Schedules};
+use gateway_core::executions::idempotency_key;
+use gateway_core::{Error, GatewayState, PathParams};
+use http::{HeaderMap, StatusCode};
+use protocol::api::{Errors, FiredSlot, Schedule, ScheduleRun, Schedules};
 use protocol::event::rfc3339;
+use protocol::{ScheduleRecord, Space};
 use serde_json::Value;
 use support::clock::now_ms;
 
 use super::records::{ApiRecord, Names};
-use super::{record_warnings, refused};
+use super::{JsonLine, record_warnings, refused};
 
 impl ApiRecord for ScheduleRecord {
     const NAMES: Names = Names {
@@ -69,6 +73,43 @@ impl ApiRecord for ScheduleRecord {
         });
         Ok(shown.collect())
     }
+}
+
+/// Run a schedule now, even if it is disabled. Its next run is not affected.
+#[utoipa::path(
+    post,
+    operation_id = "run_schedule",
+    path = "/v1/spaces/{space}/schedules/{id}/run",
+    tag = "config",
+    params(
+        ("space" = Space, Path, description = "The space"),
+        ("id" = String, Path, description = "The schedule's id"),
+        ("idempotency-key" = Option<String>, Header, description = "Requests with the same key share one run"),
+    ),
+    responses(
+        (status = 202, description = "The run is queued", body = ScheduleRun),
+        (status = 404, description = "There is no such schedule", body = Errors),
+        (status = 409, description = "The schedule skips overlapping runs and one is unfinished, or its event has no subscriber", body = Errors),
+    ),
+)]
+pub(super) async fn run(
+    State(shared): State<Arc<GatewayState>>,
+    PathParams((space, id)): PathParams<(String, String)>,
+    fields: HeaderMap,
+) -> Result<(StatusCode, JsonLine<ScheduleRun>), Error> {
+    let key = idempotency_key(&fields)?;
+    if shared.closing.is_cancelled() {
+        return Err(Error::draining());
+    }
+    let catalog = shared.catalog();
+    let stored = catalog.get_applied::<ScheduleRecord>(&space, &id).await?;
+    let emitter = &shared.emitter;
+    let started = Box::pin(emitter.run_schedule(stored.record, key, &shared.tasks)).await;
+    let started = started.map_err(|error| match error {
+        event_keys::Error::NotEmitted(emit::Error::Failed(failure)) => Error::from(failure),
+        other => Error::key_reused(&other),
+    })?;
+    Ok((StatusCode::ACCEPTED, JsonLine(started)))
 }
 
 /// A schedule with its next and its last slot, as far as they are known.

@@ -204,6 +204,27 @@ pub(super) async fn find<'a>(
     }
 }
 
+/// Reads a workflow with its input and its result. Returns `None` if there is no such workflow.
+pub(super) async fn read_detail(
+    shared: &GatewayState,
+    space: &Space,
+    id: ExecutionId,
+) -> Result<Option<api::ExecutionDetail>, Error> {
+    let Ok(workflows) = shared.emitter.workflows() else {
+        return Ok(None);
+    };
+    let result_max = shared.emitter.executions().settings().result_max;
+    let bytes_max = usize::try_from(result_max.as_u64()).unwrap_or(usize::MAX);
+    match workflows
+        .read(space, id, |state| detail(state, bytes_max))
+        .await
+    {
+        Ok(detail) => Ok(Some(detail)),
+        Err(workflows::Error::NotFound(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Describes a workflow with its input and its full result or error. `bytes_max` limits the error, and also the input
 /// unless the workflow failed.
 pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::ExecutionDetail {
@@ -271,7 +292,7 @@ pub(super) async fn add_to_page(
     ) else {
         return Ok(page);
     };
-    let filter = workflows::Filter {
+    let of_workflows = workflows::Filter {
         function_id: filter.function_id.clone(),
         group: filter.group.clone(),
         name,
@@ -279,10 +300,11 @@ pub(super) async fn add_to_page(
         since_ms: filter.since_ms,
         ..workflows::Filter::default()
     };
-    let more = workflows.list(space, &filter, after, len_max).await?;
+    let more = workflows.list(space, &of_workflows, after, len_max).await?;
     let mut executions = page.executions;
     let mut next = page.next.max(more.next);
-    executions.extend(more.heads.iter().map(Head::to_execution));
+    let found = more.heads.iter().map(Head::to_execution);
+    executions.extend(found.filter(|workflow| filter.accepts_delay(workflow)));
     // The merged list is only complete down to the newer of the two page boundaries.
     executions.retain(|execution| Some(execution.id) >= next);
     executions.sort_by_key(|execution| std::cmp::Reverse(execution.id));

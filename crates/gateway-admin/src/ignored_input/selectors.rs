@@ -5,11 +5,12 @@ const METADATA: &str = "metadata.KEY";
 
 /// The parameters that select records on some route. Others only cause a warning, because clients add their own, such
 /// as cache busters.
-const SELECTORS: [&str; 14] = [
+const SELECTORS: [&str; 15] = [
     "space",
     "function",
     "group",
     "status",
+    "delayed",
     "since",
     "until",
     "code",

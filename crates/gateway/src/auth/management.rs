@@ -37,6 +37,7 @@ pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool
         | ["api", "v1", "users", "refresh" | "logout"] => !is_post,
         ["v1", "spaces", _, "functions", _, "check"]
         | ["v1", "spaces", _, "missing-blobs"]
+        | ["v1", "spaces", _, "executions", "results"]
         | ["v1", "spaces", _, "executions", "callbacks", _, "heartbeat"] => !is_post,
         ["v1", "spaces", _, ref below @ ..] => {
             !(is_post && QUERIES.contains(&below.join("/").as_str()))
@@ -110,6 +111,8 @@ mod tests {
             (Config, "POST /v1/spaces/team/events/match", false),
             (Config, "POST /v1/spaces/team/functions/f/check", false),
             (Config, "POST /v1/spaces/team/missing-blobs", false),
+            (Config, "POST /v1/spaces/team/executions/results", false),
+            (Config, "POST /v1/spaces/team/schedules/a/run", true),
             (Config, "POST /debug/actors/router/kill", true),
             (
                 Config,

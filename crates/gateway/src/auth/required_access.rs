@@ -158,6 +158,9 @@ fn space_access(method: &Method, path: &str) -> Option<RequiredAccess> {
     {
         return Some(RequiredAccess::Space(space, Scope::Invoke));
     }
+    if *method == Method::POST && below == Some("executions/results") {
+        return Some(RequiredAccess::Space(space, Scope::Read));
+    }
     if is_read(method) && (is_below("archives") || is_below("blobs")) {
         return Some(RequiredAccess::Code(space));
     }
@@ -254,6 +257,10 @@ mod tests {
             "DELETE /v1/spaces/team/executions/7",
             space("team", Scope::Write),
         );
+        requires(
+            "POST /v1/spaces/team/executions/results",
+            space("team", Scope::Read),
+        );
         requires("GET /nothing", RequiredAccess::Credential);
     }
 
@@ -341,6 +348,10 @@ mod tests {
         requires("HEAD /v1/spaces/team/functions", space("team", Scope::Read));
         requires(
             "POST /v1/spaces/team/functions/",
+            space("team", Scope::Write),
+        );
+        requires(
+            "POST /v1/spaces/team/schedules/a/run",
             space("team", Scope::Write),
         );
         requires("GET /v1/spaces/team/secrets", space("team", Scope::Read));

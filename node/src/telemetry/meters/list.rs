@@ -499,6 +499,11 @@ pub const METERS: &[Meter] = &[
         "asynchronous invocations that this node accepted or finished, by status",
     ),
     counter(
+        "hearth_execution_waits_skipped_total",
+        &[],
+        "requests for executions that got their response without waiting, because too many requests were waiting already",
+    ),
+    counter(
         "hearth_workflows_total",
         &[(
             "status",

@@ -31,6 +31,11 @@ fn slot(more: &Value) -> Slot {
     }
 }
 
+fn deliveries(emitter: &Emitter, slot: &Slot) -> Vec<Delivery> {
+    let built = emitter.run_deliveries(&slot.schedule, slot.slot_ms, slot.slot_ms);
+    built.unwrap()
+}
+
 /// Registers the functions f and g, these subscriptions, and the event type `tock`, whose authorizer is f.
 fn register(node: &TestNode, subscriptions: &[Value]) {
     let functions = ["f", "g"].map(|id| {
@@ -199,7 +204,7 @@ fn exclusive(number: u64) -> Slot {
 
 /// Records a slot's run at this time as another node does, without queueing it here.
 async fn mark_remote_run(emitter: &Emitter, slot: &Slot, at_ms: u64) -> Delivery {
-    let run = emitter.deliveries(slot).unwrap().remove(0);
+    let run = deliveries(emitter, slot).remove(0);
     let begun = overlap::begin_run(emitter.jobs(), &slot.schedule, &run, at_ms).await;
     assert!(begun.unwrap(), "slot {} is skipped", slot.slot_ms);
     run
@@ -250,7 +255,7 @@ async fn run_blocks_its_schedule_while_the_queue_can_still_deliver_it() {
         mark_remote_run(&emitter, &exclusive(0), 0).await;
 
         let next = exclusive(1);
-        let run = emitter.deliveries(&next).unwrap().remove(0);
+        let run = deliveries(&emitter, &next).remove(0);
         let begun = overlap::begin_run(emitter.jobs(), &next.schedule, &run, hour * HOUR_MS).await;
         assert_eq!(begun.unwrap(), is_lost, "{age_max:?} {pause:?} {hour}");
     }
@@ -312,7 +317,7 @@ async fn failure_is_stored_with_and_without_overlap() {
         let run = if overlap == "skip" {
             mark_remote_run(emitter, &slot, now_ms()).await
         } else {
-            emitter.deliveries(&slot).unwrap().remove(0)
+            deliveries(emitter, &slot).remove(0)
         };
         let failure = |text| {
             Failure::new(
@@ -361,6 +366,6 @@ async fn lost_run_is_replaced_and_its_late_end_changes_nothing() {
 async fn delivery_of_a_slot_has_the_alias_of_its_schedule() {
     let (_, queues) = start(&Settings::default());
     let slot = slot(&json!({"functionId": "f", "alias": "live"}));
-    let deliveries = queues.emitter.deliveries(&slot).unwrap();
+    let deliveries = deliveries(&queues.emitter, &slot);
     assert_eq!(deliveries[0].alias, Some("live".parse().unwrap()));
 }

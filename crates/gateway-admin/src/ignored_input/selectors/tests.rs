@@ -8,6 +8,7 @@ fn every_query_parameter_has_a_decision() {
         "after",
         "range",
         "follow",
+        "wait",
         "etcd",
         "name",
         "version",

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use catalog::registry::{RegisteredFunction, Registry};
+use catalog::registry::{RegisteredFunction, Registry, Role};
 use config::settings::ExecutorSettings;
 use protocol::{Failure, Function, FunctionId, Generation, InstanceId, InstanceKey, Space};
 use providers::{FoundInstance, LaunchedInstance, StartActivity};
@@ -361,7 +361,12 @@ impl State {
             self.inventory.pools[key].request_restart(request, starts, turn.now);
             self.check_pool(key, turn);
             let rolling = self.inventory.pools[key].rolling();
-            report.merge(rolling.report(&pool, self.inventory.coming(key), turn.now));
+            let mut of_pool = rolling.report(&pool, self.inventory.coming(key), turn.now);
+            if self.inventory.role(key) == Role::Superseded {
+                // These instances were about to stop anyway.
+                of_pool.instances = 0;
+            }
+            report.merge(of_pool);
         }
         report
     }

@@ -46,14 +46,29 @@ pub(crate) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let space = &options.space;
-    let response = match (&args.name, &args.app) {
-        (Some(id), _) => restart_by_name(options, id, console).await?,
+    let (response, target) = match (&args.name, &args.app) {
+        (Some(id), _) => {
+            let response = restart_by_name(options, id, console).await?;
+            (response, format!("function or application {id}"))
+        }
         (None, Some(app)) => {
             let path = paths::restart_application(space, app);
-            restart(options, path, app.as_str(), console).await?
+            let response = restart(options, path, app.as_str(), console).await?;
+            (response, format!("application {app}"))
         }
         (None, None) => unreachable!("clap requires one of the arguments"),
     };
+    if response.status == StatusCode::NOT_FOUND {
+        let mut failure = response.failure();
+        // A node that lacks the route sends no reason.
+        if matches!(
+            failure.reason,
+            Some(Reason::ApplicationNotFound | Reason::RecordNotFound)
+        ) {
+            failure.message = format!("space {space} has no {target}");
+        }
+        return Err(failure);
+    }
     if response.code() == ErrorCode::StartFailed.as_str() {
         let hint =
             format!("print the output of a function with `hearth logs FUNCTION --space {space}`");
@@ -87,19 +102,7 @@ async fn restart_by_name(
         return Ok(response);
     };
     let path = paths::restart_application(space, &app);
-    let response = restart(options, path, name, console).await?;
-    if response.status != StatusCode::NOT_FOUND {
-        return Ok(response);
-    }
-    let mut failure = response.failure();
-    // A node that lacks the route sends no reason.
-    if matches!(
-        failure.reason,
-        Some(Reason::ApplicationNotFound | Reason::RecordNotFound)
-    ) {
-        failure.message = format!("space {space} has no function or application {name}");
-    }
-    Err(failure)
+    restart(options, path, name, console).await
 }
 
 async fn restart(
@@ -170,6 +173,23 @@ mod tests {
         let outcome = server.run("restart shop");
         assert_eq!((outcome.code, server.requests().len()), (1, 1));
         assert!(outcome.err.contains("`hearth logs "), "{outcome:?}");
+    }
+
+    #[test]
+    fn unknown_name_is_reported_with_its_space() {
+        let headers = ["x-hearth-reason: record_not_found"];
+        let server = Server::new(&[("404 Not Found", &headers, r#"{"error":"not found"}"#)]);
+        for (arguments, expected) in [
+            ("web", "function or application web"),
+            ("Send_Mail", "function or application Send_Mail"),
+            ("--app shop", "application shop"),
+        ] {
+            let outcome = server.run(&format!("restart {arguments} --space team"));
+            assert_eq!(
+                outcome.err,
+                format!("hearth: space team has no {expected}\n")
+            );
+        }
     }
 
     #[test]

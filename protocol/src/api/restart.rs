@@ -18,6 +18,6 @@ pub struct Restarted {
 pub struct RestartedFunction {
     /// The function's ID.
     pub function_id: FunctionId,
-    /// How many instances were replaced, which is 0 if none was running.
+    /// How many instances were replaced, which is 0 if none was running. Instances of superseded releases do not count.
     pub instances: u32,
 }

@@ -318,6 +318,12 @@ async fn restart_of_an_application_replaces_the_instance_of_its_live_version() {
     assert_eq!(restarted.code, 0, "{}", restarted.err);
     assert!(restarted.out.contains("1 instance"), "{}", restarted.out);
     assert_eq!(instances.started(), started + 1);
+
+    // The instance of the superseded release keeps running for a few seconds.
+    node.succeed(&node.up(&manifest.replace("v1", "v2"), ""))
+        .await;
+    let restarted = node.run(&node.direct, "restart --app shop").await;
+    assert!(restarted.out.contains("1 instance"), "{}", restarted.out);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
-use protocol::InstanceId;
+use protocol::{Function, InstanceId};
 use providers::Launch;
 use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,8 +25,12 @@ pub struct Measurement {
     pub at: Instant,
     /// CPU time since the instance started, if known.
     pub cpu_time: Option<Duration>,
+    /// The number of scheduler periods in which the instance reached its CPU limit, if known.
+    pub throttled_periods: Option<u64>,
     /// Memory in use.
     pub memory_bytes: u64,
+    /// The share of its memory limit that the instance uses, without any page cache.
+    pub memory_share: f64,
 }
 
 pub(crate) async fn measure_all(pools: &Pools, launchers: &Launchers) -> Vec<Measurement> {
@@ -37,8 +41,11 @@ pub(crate) async fn measure_all(pools: &Pools, launchers: &Launchers) -> Vec<Mea
             && let Some(launcher) = launchers.get(Kind::of(function))
         {
             for instance in pool.instance_ids() {
-                let key = (function.space.clone(), function.function_id.clone());
-                pending.push(measure(Arc::clone(launcher), key, instance));
+                pending.push(measure(
+                    Arc::clone(launcher),
+                    Arc::clone(function),
+                    instance,
+                ));
             }
         }
     }
@@ -54,17 +61,21 @@ pub(crate) async fn measure_all(pools: &Pools, launchers: &Launchers) -> Vec<Mea
 
 async fn measure(
     launcher: Arc<dyn Launch>,
-    function: FunctionKey,
+    function: Arc<Function>,
     instance: InstanceId,
 ) -> Option<Measurement> {
     let usage = timeout(INSTANCE_TIMEOUT, launcher.usage(&instance))
         .await
         .ok()??;
+    let limit_bytes = u64::from(function.limits().memory_mb) << 20;
+    let needed_bytes = usage.memory_bytes.saturating_sub(usage.cache_bytes);
     Some(Measurement {
-        function,
+        function: (function.space.clone(), function.function_id.clone()),
         instance,
         at: Instant::now(),
         cpu_time: usage.cpu_time,
+        throttled_periods: usage.throttled_periods,
         memory_bytes: usage.memory_bytes,
+        memory_share: needed_bytes as f64 / limit_bytes as f64,
     })
 }

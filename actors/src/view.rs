@@ -12,6 +12,7 @@ use store::Store;
 use tokio::sync::watch;
 
 use crate::actor_table::{ActorTable, Depths, Name, status_of};
+use crate::calls::FunctionKey;
 use crate::instances::Pools;
 use crate::instances::pool::PoolStatus;
 use crate::invoker::Invoker;
@@ -120,6 +121,18 @@ impl NodeView {
             (status.open > 0).then(|| (Arc::clone(&registered.function), status))
         });
         running.collect()
+    }
+
+    /// The pools of this node in which synchronous calls wait for a slot. A function has one pool for each version.
+    pub fn pools_with_waiting_calls(&self) -> Vec<(FunctionKey, PoolStatus)> {
+        let pools = self.parts.pools.get();
+        let waiting = pools.active().filter_map(|(_, pool, registered)| {
+            let function = &registered.function;
+            let key = || (function.space.clone(), function.function_id.clone());
+            let status = pool.status();
+            (status.waiting_calls > 0).then(|| (key(), status))
+        });
+        waiting.collect()
     }
 
     /// Measures the pooled instances of this node. Omits those whose provider does not respond in time.

@@ -195,6 +195,7 @@ impl Runs {
             up: running,
             working: running,
             waiters: self.waiting(),
+            waiting_calls: self.slots.lock().waiters.calls_len(),
             ..PoolStatus::default()
         }
     }

@@ -190,6 +190,11 @@ impl<T> WaitQueue<T> {
         self.calls.entries.len() + self.jobs.entries.len()
     }
 
+    /// Counts only the calls.
+    pub(crate) fn calls_len(&self) -> usize {
+        self.calls.entries.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }

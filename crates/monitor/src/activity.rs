@@ -36,6 +36,7 @@ struct FunctionReport {
     errors_last_hour: u64,
     failed_workflows_last_hour: u64,
     placement: Placement,
+    waiting_calls: usize,
     queue: Option<QueueDepth>,
     /// The work that waits in the function's groups, in the whole cluster.
     groups: Option<QueueDepth>,
@@ -100,11 +101,13 @@ impl Monitor {
         }
     }
 
-    /// Marks the paused functions, which every node knows from its registry.
-    pub(crate) fn mark_paused(&self, activity: &mut Activity) {
+    /// Adds what every node knows from its registry.
+    pub(crate) fn add_settings(&self, activity: &mut Activity) {
         let registry = self.control.registry.get();
         for function in &mut activity.functions {
             function.paused = registry.is_paused(&function.space, &function.function_id);
+            let record = registry.in_service(&function.space, &function.function_id);
+            function.limits = record.and_then(|record| FunctionLimits::of(&record.function));
         }
     }
 
@@ -224,6 +227,8 @@ fn merge_function(key: &FunctionKey, reports: &[(&str, &FunctionReport)]) -> Fun
         failed_workflows_last_hour: all().map(|report| report.failed_workflows_last_hour).sum(),
         nodes: placements.collect(),
         paused: false,
+        waiting_calls: all().map(|report| report.waiting_calls).sum(),
+        limits: None,
         usage: all()
             .filter_map(|report| report.placement.usage)
             .reduce(ResourceUsage::merge),

@@ -65,7 +65,7 @@ impl Monitor {
         let merge = async {
             let reports = self.live.reports.get(tick, (), Box::pin(gather)).await;
             let mut merged = activity::merge(&reports, scope);
-            self.mark_paused(&mut merged);
+            self.add_settings(&mut merged);
             merged.gaps.extend(self.departed_nodes());
             if *scope == Scope::Cluster {
                 self.add_nodes(&mut merged, &reports);

@@ -1,5 +1,5 @@
-//! The CPU and memory that each function uses on this node. Instances are measured only while someone reads the results,
-//! and readers never wait for a measurement.
+//! The CPU and memory that each function uses on this node. Instances are measured more often while someone reads the
+//! results, and readers never wait for a measurement.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -11,13 +11,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::Monitor;
 use crate::api::ResourceUsage;
+use crate::history::round;
 
 /// The interval between measurements while each one is read, as by an open console.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
-/// The interval between measurements for occasional readers, such as Prometheus.
-const INTERVAL_MAX: Duration = Duration::from_secs(15);
-/// Measuring stops this long after the last read. It must exceed any practical scrape interval.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
+/// The interval between measurements that only `hearth doctor` uses.
+const INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// The period of a container's CPU quota, in both runtimes.
+const CPU_PERIOD: Duration = Duration::from_millis(100);
 
 type UsageByFunction = BTreeMap<FunctionKey, ResourceUsage>;
 
@@ -38,16 +39,17 @@ impl Monitor {
         render(&functions)
     }
 
+    /// The latest usage of each function on this node. Calling this does not make measurements more frequent.
+    pub fn resource_usage(&self) -> BTreeMap<FunctionKey, ResourceUsage> {
+        self.usage.lock().functions.clone()
+    }
+
     pub(crate) async fn sample_usage(&self) {
         let mut measured_at = Instant::now();
         loop {
             sleep(INTERVAL_MIN).await;
             let read_at = self.usage.lock().read_at;
-            let Some(read_at) = read_at.filter(|time| time.elapsed() < IDLE_TIMEOUT) else {
-                self.usage.lock().update(Vec::new());
-                continue;
-            };
-            if read_at >= measured_at || measured_at.elapsed() >= INTERVAL_MAX {
+            if read_at >= Some(measured_at) || measured_at.elapsed() >= INTERVAL_MAX {
                 measured_at = Instant::now();
                 let measurements = self.control.view.measure_instances().await;
                 self.usage.lock().update(measurements);
@@ -57,7 +59,7 @@ impl Monitor {
 }
 
 impl UsageTable {
-    /// Returns the latest usage, and keeps the measurements running.
+    /// Returns the latest usage, and requests a new measurement.
     pub(crate) fn read(&mut self) -> UsageByFunction {
         self.read_at = Some(Instant::now());
         self.functions.clone()
@@ -74,6 +76,8 @@ impl UsageTable {
                 cpu_cores: earlier.and_then(|earlier| cpu_cores(earlier, &current)),
                 memory_bytes: current.memory_bytes,
                 instance_memory_bytes_max: current.memory_bytes,
+                throttled_share: earlier.and_then(|earlier| throttled_share(earlier, &current)),
+                memory_share: Some(round(current.memory_share)),
             };
             let total = self.functions.entry(current.function.clone()).or_default();
             *total = total.merge(usage);
@@ -85,6 +89,8 @@ impl UsageTable {
 impl ResourceUsage {
     pub(crate) fn merge(self, other: Self) -> Self {
         let cores = self.cpu_cores.into_iter().chain(other.cpu_cores);
+        let max =
+            |left: Option<f64>, right: Option<f64>| left.into_iter().chain(right).reduce(f64::max);
         Self {
             instances: self.instances + other.instances,
             cpu_cores: cores.reduce(|left, right| left + right),
@@ -92,6 +98,8 @@ impl ResourceUsage {
             instance_memory_bytes_max: self
                 .instance_memory_bytes_max
                 .max(other.instance_memory_bytes_max),
+            throttled_share: max(self.throttled_share, other.throttled_share),
+            memory_share: max(self.memory_share, other.memory_share),
         }
     }
 }
@@ -100,6 +108,15 @@ fn cpu_cores(earlier: &Measurement, current: &Measurement) -> Option<f64> {
     let used = current.cpu_time?.checked_sub(earlier.cpu_time?)?;
     let elapsed = current.at.duration_since(earlier.at);
     (!elapsed.is_zero()).then(|| used.div_duration_f64(elapsed))
+}
+
+/// Divides by the elapsed time. The kernel's own count of periods omits idle ones, so by that measure a function with
+/// one short burst a minute would always be throttled.
+fn throttled_share(earlier: &Measurement, current: &Measurement) -> Option<f64> {
+    let periods = (current.throttled_periods?).checked_sub(earlier.throttled_periods?)?;
+    let elapsed = current.at.duration_since(earlier.at);
+    let share = periods as f64 * CPU_PERIOD.div_duration_f64(elapsed);
+    (!elapsed.is_zero()).then_some(round(share.min(1.0)))
 }
 
 fn render(functions: &UsageByFunction) -> String {
@@ -148,7 +165,9 @@ mod tests {
             instance: instance.parse().unwrap(),
             at,
             cpu_time: Some(Duration::from_secs(cpu_seconds)),
+            throttled_periods: None,
             memory_bytes: 100,
+            memory_share: 0.5,
         }
     }
 
@@ -173,6 +192,24 @@ mod tests {
             let usage = table.read().into_values().next().unwrap();
             assert_eq!(usage.cpu_cores, expected, "{case}");
         }
+    }
+
+    #[test]
+    fn throttling_is_the_share_of_time_of_the_worst_instance() {
+        let start = Instant::now();
+        let throttled = |instance: &str, seconds: u64, periods: u64| Measurement {
+            throttled_periods: Some(periods),
+            ..measurement(instance, start + Duration::from_secs(seconds), 1)
+        };
+        let mut table = UsageTable::default();
+        table.update(vec![throttled("a", 0, 500), throttled("b", 0, 0)]);
+        table.update(vec![
+            throttled("a", 10, 502),
+            throttled("b", 10, 40),
+            throttled("c", 10, 90),
+        ]);
+        let usage = table.read().into_values().next().unwrap();
+        assert_eq!(usage.throttled_share, Some(0.4));
     }
 
     #[test]

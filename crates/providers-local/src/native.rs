@@ -301,7 +301,9 @@ impl Launch for Native {
         let measure = move || {
             Some(InstanceUsage {
                 cpu_time: cgroup.cpu_time(),
+                throttled_periods: cgroup.throttled_periods(),
                 memory_bytes: cgroup.working_set_bytes()?,
+                cache_bytes: cgroup.active_cache_bytes().unwrap_or(0),
             })
         };
         blocking(&self.0.setup.tasks, measure).await

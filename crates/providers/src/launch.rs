@@ -400,8 +400,12 @@ pub const FINISH_GRACE: Duration = Duration::from_millis(500);
 pub struct InstanceUsage {
     /// CPU time since the instance started; `None` if the kernel does not account for it.
     pub cpu_time: Option<Duration>,
+    /// The number of scheduler periods in which the instance reached its CPU limit; `None` if that is not counted.
+    pub throttled_periods: Option<u64>,
     /// Memory in use, excluding inactive page cache.
     pub memory_bytes: u64,
+    /// The part of `memory_bytes` that is page cache, which the kernel reclaims before it kills a process.
+    pub cache_bytes: u64,
 }
 
 /// A running instance.

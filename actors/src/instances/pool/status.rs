@@ -43,6 +43,8 @@ pub struct PoolStatus {
     pub starting_since: Option<Instant>,
     /// Waiting invocations.
     pub waiters: usize,
+    /// The `waiters` that are not jobs.
+    pub waiting_calls: usize,
     /// Jobs that wait for an instance of their own. They are not among the `waiters`.
     pub isolated_waiters: usize,
     /// Whether the function was replaced or deleted.
@@ -83,6 +85,7 @@ impl Pool {
         let now = Instant::now();
         let mut status = PoolStatus {
             waiters: slots.waiters.len(),
+            waiting_calls: slots.waiters.calls_len(),
             isolated_waiters: slots.isolation.waiters.len(),
             is_closed: slots.is_closed,
             starting: slots.starting,

@@ -26,6 +26,19 @@ impl Cgroup {
         Some(total.saturating_sub(cache))
     }
 
+    /// The active page cache, which is part of [`Self::working_set_bytes`].
+    pub fn active_cache_bytes(&self) -> Option<u64> {
+        match self {
+            Self::V1(_) => self.read_field("memory.stat", "total_active_file"),
+            Self::V2(_) => self.read_field("memory.stat", "active_file"),
+        }
+    }
+
+    /// The number of scheduler periods in which its processes used up their CPU quota.
+    pub fn throttled_periods(&self) -> Option<u64> {
+        self.read_field("cpu.stat", "nr_throttled")
+    }
+
     fn read_number(&self, file: &str) -> Option<u64> {
         self.read(file).ok()?.trim().parse().ok()
     }
@@ -45,24 +58,34 @@ mod tests {
     fn each_version_has_its_own_units_and_cache_field() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
-        let dirs = ["cpuacct", "memory"].map(|name| (name.to_owned(), dir.path().to_owned()));
+        let dirs =
+            ["cpu", "cpuacct", "memory"].map(|name| (name.to_owned(), dir.path().to_owned()));
         let v1 = Cgroup::V1(dirs.into());
         let v2 = Cgroup::V2(dir.path().to_owned());
         assert_eq!(v1.cpu_time(), None);
         assert_eq!(v2.working_set_bytes(), None);
 
         write("cpuacct.usage", "2000000000\n");
-        write("cpu.stat", "usage_usec 3000000\nuser_usec 1\n");
+        write(
+            "cpu.stat",
+            "usage_usec 3000000\nuser_usec 1\nnr_throttled 7\n",
+        );
         write("memory.usage_in_bytes", "1000\n");
         write("memory.current", "900\n");
         write(
             "memory.stat",
-            "cache 800\ninactive_file 100\ntotal_inactive_file 600\n",
+            "cache 800\ninactive_file 100\ntotal_inactive_file 600\nactive_file 20\ntotal_active_file 30\n",
         );
         assert_eq!(v1.cpu_time(), Some(Duration::from_secs(2)));
         assert_eq!(v2.cpu_time(), Some(Duration::from_secs(3)));
         assert_eq!(v1.working_set_bytes(), Some(400));
         assert_eq!(v2.working_set_bytes(), Some(800));
+        assert_eq!(v1.active_cache_bytes(), Some(30));
+        assert_eq!(v2.active_cache_bytes(), Some(20));
+        assert_eq!(
+            [v1.throttled_periods(), v2.throttled_periods()],
+            [Some(7); 2]
+        );
 
         // The kernel updates the two files at different times.
         write("memory.current", "50\n");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use protocol::api::NodeProcessors;
-use protocol::{FunctionId, Space, Version};
+use protocol::{Function, FunctionId, Space, Version};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -66,12 +66,46 @@ pub struct FunctionActivity {
     pub nodes: BTreeMap<String, Placement>,
     /// Whether the function's background work is paused.
     pub paused: bool,
+    /// The synchronous calls and requests that are waiting for a slot.
+    pub waiting_calls: usize,
+    /// The limits of the version in service; absent if the function runs elsewhere, as a webhook does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limits: Option<FunctionLimits>,
     /// The queued events and invocations; absent if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<QueueDepth>,
     /// The CPU and memory that its instances use on all nodes; absent if none was measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usage: Option<ResourceUsage>,
+}
+
+/// The limits that decide how much work a function can do.
+#[derive(Debug, Clone, Copy, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FunctionLimits {
+    /// The CPU cores of each instance; absent for a process, whose CPU use is not limited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpus: Option<f64>,
+    /// The memory of each instance, in MiB.
+    pub memory_mb: u32,
+    /// The slots of each instance.
+    pub concurrency: u32,
+    /// The effective `scaling.max`.
+    pub instances_max: u32,
+}
+
+impl FunctionLimits {
+    /// The limits of a function; `None` if it has no instances in the cluster.
+    pub fn of(function: &Function) -> Option<Self> {
+        function.contract()?;
+        let limits = function.limits();
+        Some(Self {
+            cpus: function.container().map(|_| limits.cpus),
+            memory_mb: limits.memory_mb,
+            concurrency: limits.concurrency,
+            instances_max: function.scaling().max,
+        })
+    }
 }
 
 /// A function on one node.
@@ -107,6 +141,12 @@ pub struct ResourceUsage {
     pub memory_bytes: u64,
     /// The memory use of the largest instance.
     pub instance_memory_bytes_max: u64,
+    /// The share of the time, from 0 to 1, in which the most affected instance reached its CPU limit; absent for processes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub throttled_share: Option<f64>,
+    /// The largest share of its memory limit that an instance uses, excluding all page cache.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_share: Option<f64>,
 }
 
 /// The queued work of a function.

@@ -26,14 +26,18 @@ pub(super) async fn measure(engine: &Engine, id: &InstanceId) -> Option<Instance
 fn from_stats(stats: ContainerStatsResponse) -> Option<InstanceUsage> {
     let memory = stats.memory_stats?;
     let fields = memory.stats.unwrap_or_default();
-    // Only cgroup v1 has the first field.
-    let cache = fields
-        .get("total_inactive_file")
-        .or_else(|| fields.get("inactive_file"));
-    let cpu_ns = stats.cpu_stats.and_then(|cpu| cpu.cpu_usage?.total_usage);
+    let bytes = |name: &str| {
+        // Only cgroup v1 has totals.
+        let total = fields.get(&format!("total_{name}"));
+        total.or_else(|| fields.get(name)).copied().unwrap_or(0)
+    };
+    let cpu = stats.cpu_stats.unwrap_or_default();
+    let cpu_ns = cpu.cpu_usage.and_then(|usage| usage.total_usage);
     Some(InstanceUsage {
         cpu_time: cpu_ns.map(Duration::from_nanos),
-        memory_bytes: memory.usage?.saturating_sub(cache.copied().unwrap_or(0)),
+        throttled_periods: cpu.throttling_data.and_then(|data| data.throttled_periods),
+        memory_bytes: memory.usage?.saturating_sub(bytes("inactive_file")),
+        cache_bytes: bytes("active_file"),
     })
 }
 
@@ -42,6 +46,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn throttling_and_active_cache_are_reported() {
+        let stats = json!({
+            "cpu_stats": {"throttling_data": {"periods": 9, "throttled_periods": 4}},
+            "memory_stats": {"usage": 9, "stats": {"active_file": 2}},
+        });
+        let usage = from_stats(serde_json::from_value(stats).unwrap()).unwrap();
+        assert_eq!((usage.throttled_periods, usage.cache_bytes), (Some(4), 2));
+    }
 
     #[test]
     fn memory_excludes_inactive_page_cache() {

@@ -32,7 +32,9 @@ pub(crate) fn measure(guard: u32) -> Option<InstanceUsage> {
     }
     Some(InstanceUsage {
         cpu_time: Some(Duration::from_millis(ticks * TICK_MS)),
+        throttled_periods: None,
         memory_bytes: memory_kib * 1024,
+        cache_bytes: 0,
     })
 }
 

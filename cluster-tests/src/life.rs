@@ -246,9 +246,9 @@ impl Life {
         Box::pin(self.break_worker()).await;
         self.expect(Check::DoctorIsClean, SETTLED, || async {
             let mut findings = self.machines[0].doctor().await.findings;
-            // The disk and the memory depend on the machine of the test, and the provider is down on purpose.
+            // The CPUs, the disk and the memory depend on the machine of the test, and the provider is down on purpose.
             findings.retain(|finding| {
-                !["disk", "memory", "identity_providers", "trust_rules"]
+                !["cpu", "disk", "memory", "identity_providers", "trust_rules"]
                     .contains(&finding.check.as_str())
             });
             findings.first().map(|finding| format!("{finding:?}"))

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::Control;
+use actors::calls::FunctionKey;
 use background::Emitter;
 use cluster::{MemberList, Members};
 use config::Settings;
@@ -20,9 +21,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::containers::{self, ContainerProbe};
+use crate::load::{self, FunctionSample, LoadTracker};
 use crate::log::FindingLog;
 use crate::requests::{Probe, ReadResults, ReadSuspects, ReadWorkloads, RunChecks};
-use crate::results::BacklogBaselines;
+use crate::results::BacklogTrends;
 use crate::rules::{self, CLUSTER_CHECKS, NODE_CHECKS, WORKLOADS};
 
 /// How often a node runs its checks for the metrics.
@@ -80,7 +82,8 @@ pub struct Doctor {
     merged: TickCache<(), Findings>,
     pub(crate) workloads: TickCache<(), Arc<[Finding]>>,
     results: TickCache<(), Findings>,
-    pub(crate) backlog_baselines: Mutex<BacklogBaselines>,
+    pub(crate) backlog_trends: Mutex<BacklogTrends>,
+    pub(crate) load: Mutex<LoadTracker>,
     /// When the checks last found the store unreachable.
     pub(crate) store_outage_seen_at: Mutex<Option<Instant>>,
     log: Mutex<FindingLog>,
@@ -97,7 +100,8 @@ impl Doctor {
             merged: TickCache::default(),
             workloads: TickCache::default(),
             results: TickCache::default(),
-            backlog_baselines: Mutex::default(),
+            backlog_trends: Mutex::default(),
+            load: Mutex::default(),
             store_outage_seen_at: Mutex::default(),
             log: Mutex::default(),
             started_at: Instant::now(),
@@ -162,8 +166,31 @@ impl Doctor {
         report
     }
 
-    /// Keeps the gauge of this node's findings current, until the future is dropped.
+    /// Samples this node's load and keeps the gauge of its findings current, until the future is dropped.
     pub async fn run_checks(self: Arc<Self>) {
+        tokio::join!(self.sample_load(), Box::pin(self.export_findings()));
+    }
+
+    async fn sample_load(&self) {
+        let view = &self.args.control.view;
+        loop {
+            tokio::time::sleep(load::SAMPLE_INTERVAL).await;
+            let mut samples = BTreeMap::<FunctionKey, FunctionSample>::new();
+            for (function, usage) in self.args.monitor.resource_usage() {
+                samples.entry(function).or_default().usage = usage;
+            }
+            for (function, status) in view.pools_with_waiting_calls() {
+                // The check `workloads` reports calls that wait because no instance starts.
+                if status.open > 0 {
+                    samples.entry(function).or_default().waiting_calls += status.waiting_calls;
+                }
+            }
+            let percent = view.processors().map_or(0, |cpus| cpus.pressure_percent);
+            self.load.lock().add(f64::from(percent) / 100.0, &samples);
+        }
+    }
+
+    async fn export_findings(&self) {
         loop {
             // Sleep first, because a node that has just started has not reached its peers or the store yet.
             tokio::time::sleep(INTERVAL).await;

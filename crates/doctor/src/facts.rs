@@ -14,6 +14,7 @@ use background::backlog::GroupBacklog;
 use background::run_times::ScheduleKey;
 use catalog::progress::FailedRun;
 use config::Settings;
+use monitor::api::FunctionLimits;
 use protocol::api::ClusterVersionStatus;
 use protocol::certificate::CertificateStatus;
 use protocol::function::AlertingSpec;
@@ -24,6 +25,8 @@ use serde::{Deserialize, Serialize};
 use store::etcd::MemberHealth;
 use support::Disk;
 use support::maintenance::FailingTask;
+
+use crate::load::Shortages;
 
 #[derive(Debug)]
 pub(crate) struct Facts<'a> {
@@ -56,6 +59,8 @@ pub(crate) struct Facts<'a> {
     /// The functions with a capability that has no effect in their user namespace, and its name.
     pub(crate) ineffective_capabilities: BTreeMap<(Space, FunctionId), String>,
     pub(crate) disk: Result<Disk, String>,
+    /// The share of the machine's CPU time that is in use, if it has been high for minutes.
+    pub(crate) cpu_pressure: Option<f64>,
     pub(crate) machine_memory: Option<MachineMemory>,
     /// The memory of the instances that `scaling.min` keeps running, and the limit for all instances.
     pub(crate) permanent_memory_mb: (u64, u64),
@@ -128,7 +133,7 @@ pub(crate) struct NodeView<'a> {
     pub(crate) availability: &'a FunctionAvailability,
 }
 
-/// What the nodes report about a function that has failures or a backlog.
+/// What the nodes report about a function that has failures, a backlog or a shortage.
 #[derive(Debug, Default)]
 pub(crate) struct ResultFacts {
     pub(crate) application: Option<String>,
@@ -136,6 +141,9 @@ pub(crate) struct ResultFacts {
     /// One series for each node and kind of work.
     pub(crate) series: Vec<ResultSeries>,
     pub(crate) backlogs: Vec<GrowingBacklog>,
+    /// One entry for each node on which the function is short of something.
+    pub(crate) shortages: Vec<Shortages>,
+    pub(crate) limits: Option<FunctionLimits>,
 }
 
 /// A function's old and growing backlog on one node.

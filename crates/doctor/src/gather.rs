@@ -184,6 +184,7 @@ impl Doctor {
             user_namespaces: args.user_namespaces.clone(),
             ineffective_capabilities: ineffective_capabilities(&control.registry.get()),
             disk,
+            cpu_pressure: self.load.lock().cpu_pressure(),
             machine_memory: machine::memory(),
             permanent_memory_mb: control.availability.permanent_memory_mb(),
             certificates,

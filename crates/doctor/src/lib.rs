@@ -14,6 +14,7 @@ mod containers;
 mod doctor;
 mod facts;
 mod gather;
+mod load;
 mod log;
 mod machine;
 pub mod requests;

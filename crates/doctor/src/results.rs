@@ -9,6 +9,7 @@ use actors::calls::FunctionKey;
 use actors::results::{ResultLog, ResultSeries};
 use background::run_times::ScheduleKey;
 use catalog::Registry;
+use monitor::api::FunctionLimits;
 use monitor::requests::NodeResponses;
 use protocol::ScheduleRecord;
 use protocol::api::Findings;
@@ -18,14 +19,21 @@ use support::clock::now_ms;
 
 use crate::doctor::Doctor;
 use crate::facts::{GrowingBacklog, ResultFacts};
+use crate::load::Shortages;
 use crate::requests::{ReadResults, ReadSuspects};
 use crate::rules;
 use crate::schedules::RunDurations;
 
 /// The maximum number of functions that a node lists, and the same for schedules.
 const SUSPECTS_MAX: usize = 200;
-/// A backlog is watched once its oldest delivery has waited this long, as by the alert `HearthQueueBehind`.
-const BACKLOG_AGE_MIN_MS: u64 = 15 * 60_000;
+/// A backlog is watched once its oldest delivery has waited this long.
+const BACKLOG_AGE_MIN_MS: u64 = 60_000;
+/// A rise is growth by a tenth, and by at least this many deliveries.
+const BACKLOG_GROWTH_MIN: usize = 3;
+/// Rises are at least this far apart, so that the submission of one batch does not count several times.
+const BACKLOG_RISE_INTERVAL_MS: u64 = 60_000;
+/// A backlog is reported after this many rises.
+const BACKLOG_RISES_MIN: u32 = 3;
 
 /// One node's response to [`ReadSuspects`]. It is empty while nothing fails.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -36,6 +44,8 @@ pub struct Suspects {
     backlogs: Vec<(FunctionKey, GrowingBacklog)>,
     /// The schedules with a long run in progress, and how long it has run.
     long_runs: Vec<(ScheduleKey, Duration)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    shortages: Vec<(FunctionKey, Shortages)>,
 }
 
 /// What [`ReadResults`] asks about.
@@ -55,12 +65,20 @@ pub struct Results {
     usual_runs: Vec<(ScheduleKey, Duration)>,
 }
 
-/// The length of each old backlog on this node when it was first seen to be old.
+/// How the old backlogs on this node have developed.
 #[derive(Debug, Default)]
-pub(crate) struct BacklogBaselines(BTreeMap<FunctionKey, usize>);
+pub(crate) struct BacklogTrends(BTreeMap<FunctionKey, BacklogTrend>);
+
+#[derive(Debug)]
+struct BacklogTrend {
+    /// The length at the last rise, or when the backlog was first seen.
+    len: usize,
+    at_ms: u64,
+    rises: u32,
+}
 
 impl Doctor {
-    /// Runs the checks `calls`, `background_work` and, if the store responds, `schedules`.
+    /// Runs the checks `calls`, `background_work`, `resources` and, if the store responds, `schedules`.
     pub(crate) async fn result_findings(&self) -> Findings {
         let control = &self.args.control;
         let registry = control.registry.get();
@@ -80,6 +98,13 @@ impl Doctor {
                     .or_default()
                     .backlogs
                     .push(backlog);
+            }
+            for (function, shortages) in suspects.shortages {
+                functions
+                    .entry(function)
+                    .or_default()
+                    .shortages
+                    .push(shortages);
             }
             runs.add_running(suspects.long_runs);
         }
@@ -153,13 +178,13 @@ impl Doctor {
         let mut backlogs = self.args.monitor.backlogs();
         // The check of paused functions reports their backlog.
         backlogs.retain(|backlog| !registry.is_paused(&backlog.space, &backlog.function_id));
+        let mut shortages = self.load.lock().shortages();
+        shortages.truncate(SUSPECTS_MAX);
         Suspects {
             functions: functions.take(SUSPECTS_MAX).collect(),
-            backlogs: self
-                .backlog_baselines
-                .lock()
-                .find_growing(backlogs, now_ms()),
+            backlogs: self.backlog_trends.lock().find_growing(backlogs, now_ms()),
             long_runs,
+            shortages,
         }
     }
 
@@ -188,35 +213,51 @@ impl Doctor {
     }
 }
 
-impl BacklogBaselines {
-    /// Returns the backlogs that are old, and have grown since they became so.
+impl BacklogTrends {
+    /// Returns the backlogs that have grown repeatedly while their work was waiting, and have not halved since.
     fn find_growing(
         &mut self,
         backlogs: Vec<queue::backend::Backlog>,
         now_ms: u64,
     ) -> Vec<(FunctionKey, GrowingBacklog)> {
-        let earlier = std::mem::take(&mut self.0);
+        let mut earlier = std::mem::take(&mut self.0);
         let mut growing = Vec::new();
         for backlog in backlogs {
-            let oldest_at_ms = unix_ms(backlog.oldest);
-            if now_ms.saturating_sub(oldest_at_ms) < BACKLOG_AGE_MIN_MS {
-                continue;
-            }
             let function = (backlog.space, backlog.function_id);
             let waiting = backlog.waiting;
-            let baseline = earlier.get(&function).copied().unwrap_or(waiting);
-            self.0.insert(function.clone(), baseline);
-            if waiting > baseline + baseline / 10 + 1 && growing.len() < SUSPECTS_MAX {
-                growing.push((
-                    function,
-                    GrowingBacklog {
-                        waiting,
-                        oldest_at_ms,
-                    },
-                ));
+            let oldest_at_ms = unix_ms(backlog.oldest);
+            let known = earlier.remove(&function);
+            let mut trend = match known.filter(|trend| waiting > trend.len / 2) {
+                Some(trend) => trend,
+                None if now_ms.saturating_sub(oldest_at_ms) >= BACKLOG_AGE_MIN_MS => BacklogTrend {
+                    len: waiting,
+                    at_ms: now_ms,
+                    rises: 0,
+                },
+                None => continue,
+            };
+            trend.update(waiting, now_ms);
+            if trend.rises >= BACKLOG_RISES_MIN && growing.len() < SUSPECTS_MAX {
+                let backlog = GrowingBacklog {
+                    waiting,
+                    oldest_at_ms,
+                };
+                growing.push((function.clone(), backlog));
             }
+            self.0.insert(function, trend);
         }
         growing
+    }
+}
+
+impl BacklogTrend {
+    fn update(&mut self, len: usize, now_ms: u64) {
+        let has_grown = len >= self.len + (self.len / 10).max(BACKLOG_GROWTH_MIN);
+        if has_grown && now_ms.abs_diff(self.at_ms) >= BACKLOG_RISE_INTERVAL_MS {
+            self.len = len;
+            self.at_ms = now_ms;
+            self.rises += 1;
+        }
     }
 }
 
@@ -232,11 +273,9 @@ fn describe_function(
     (space, id): &FunctionKey,
     facts: &mut ResultFacts,
 ) -> Option<()> {
-    facts.alerting = registry
-        .in_service(space, id)?
-        .function
-        .alerting
-        .unwrap_or_default();
+    let function = &registry.in_service(space, id)?.function;
+    facts.alerting = function.alerting.unwrap_or_default();
+    facts.limits = FunctionLimits::of(function);
     let application = registry.application_of(space, id);
     facts.application = application.map(|application| application.name.to_string());
     Some(())
@@ -264,29 +303,36 @@ mod tests {
         assert_eq!(report.findings, [finding]);
     }
 
-    #[test]
-    fn backlog_is_reported_only_while_it_is_old_and_growing() {
-        let mut baselines = BacklogBaselines::default();
-        for (minutes, waiting, expected) in [
-            (1, 10, 0),
-            (14, 100, 0),
-            (15, 100, 0),
-            (16, 50, 0),
-            (17, 105, 0),
-            (18, 120, 1),
-            (1, 500, 0),
-            (15, 500, 0),
-        ] {
+    /// Checks a backlog once a minute, and marks the minutes in which it is reported with `x`.
+    fn reported_minutes(lengths: &[usize], age_ms: fn(u64) -> u64) -> String {
+        let mut trends = BacklogTrends::default();
+        let marks = (0..).zip(lengths).map(|(minute, &waiting): (u64, _)| {
+            let now_ms = minute * 60_000;
             let backlog = queue::backend::Backlog {
                 space: "shop".parse().unwrap(),
                 function_id: "mail".parse().unwrap(),
                 waiting,
                 leased: 1,
-                oldest: UNIX_EPOCH,
+                oldest: UNIX_EPOCH + Duration::from_millis(now_ms - age_ms(now_ms)),
                 is_failing: false,
             };
-            let growing = baselines.find_growing(vec![backlog], minutes * 60_000);
-            assert_eq!(growing.len(), expected, "{waiting} after {minutes} minutes");
-        }
+            let growing = trends.find_growing(vec![backlog], now_ms);
+            if growing.is_empty() { '.' } else { 'x' }
+        });
+        marks.collect()
+    }
+
+    #[test]
+    #[rustfmt::skip]
+    fn backlog_is_reported_once_it_keeps_growing_and_until_it_has_halved() {
+        let check = |case: &str, lengths: &[usize], expected: &str| {
+            assert_eq!(reported_minutes(lengths, |now_ms| now_ms), expected, "{case}");
+        };
+        check("overload, then repair", &[0, 60, 120, 180, 240, 230, 250, 150, 110, 115], "....xxxx..");
+        check("one large batch", &[5000, 9000, 8000, 7000, 6000, 5000], "......");
+        check("a second batch", &[900, 800, 700, 1600, 1500, 1400], "......");
+        check("batches that pile up", &[90, 80, 170, 160, 250, 240, 330, 320], "......xx");
+        check("a few jobs behind a slow retry", &[1, 1, 2, 3, 4, 5, 6], ".......");
+        assert_eq!(reported_minutes(&[10, 20, 40, 80, 160, 320], |_| 0), "......", "work that does not wait");
     }
 }

@@ -30,6 +30,7 @@ mod workloads;
 
 const BACKGROUND_WORK: &str = "background_work";
 const CALLS: &str = "calls";
+const RESOURCES: &str = "resources";
 const SCHEDULES: &str = "schedules";
 pub(crate) const WORKLOADS: &str = "workloads";
 
@@ -41,6 +42,7 @@ const NODE_RULES: &[(&str, Rule)] = &[
     ("clock", peers::clock),
     ("cluster_secret", store::cluster_secret),
     ("containers", containers::probe),
+    ("cpu", machine::cpu),
     ("delayed_executions", executions::delayed),
     ("disk", machine::disk),
     ("domain_certificates", domains::certificates),
@@ -69,7 +71,8 @@ const NODE_RULES: &[(&str, Rule)] = &[
 ];
 
 /// The checks that need the facts of all nodes together. Their rules are [`apply_to_results`] and [`workload`].
-pub(crate) const CLUSTER_CHECKS: &[&str] = &[BACKGROUND_WORK, CALLS, SCHEDULES, WORKLOADS];
+pub(crate) const CLUSTER_CHECKS: &[&str] =
+    &[BACKGROUND_WORK, CALLS, RESOURCES, SCHEDULES, WORKLOADS];
 
 /// The names of the checks in [`NODE_RULES`].
 pub(crate) const NODE_CHECKS: &[&str] = CHECKS.split_at(NODE_RULES.len()).0;
@@ -163,6 +166,12 @@ pub(crate) fn apply_to_results(
         CALLS,
         watched()
             .filter_map(|(name, facts)| results::calls(name, facts))
+            .collect(),
+    );
+    add(
+        RESOURCES,
+        watched()
+            .filter_map(|(name, facts)| results::resources(name, facts))
             .collect(),
     );
     if let Some(all) = schedules {

@@ -12,7 +12,7 @@ const FAILURES_MIN_MAX: u32 = 1_000_000;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AlertingSpec {
-    /// Whether the checks `calls` and `background_work` report the function. Defaults to true.
+    /// Whether the checks `calls`, `background_work` and `resources` report the function. Defaults to true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// The percentage of recent results that must be failures, from 1 to 100. Defaults to 50.

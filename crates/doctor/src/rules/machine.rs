@@ -52,6 +52,19 @@ pub(super) fn disk(facts: &Facts<'_>) -> Outcome {
     found(severity, state, remedy)
 }
 
+pub(super) fn cpu(facts: &Facts<'_>) -> Outcome {
+    let problem = facts.cpu_pressure.map(|share| {
+        let text = format!(
+            "the machine's CPUs have been busy for minutes ({:.0}% in use), which slows down every function on it",
+            share * 100.0
+        );
+        let remedy = "find the functions that use the CPUs with `hearth top`, and other programs with `top` on the machine; \
+                      lower their load or limits.cpus, or add a node";
+        Problem::new(Warning, text, remedy).here(facts)
+    });
+    Some(Vec::from_iter(problem))
+}
+
 pub(super) fn memory(facts: &Facts<'_>) -> Outcome {
     let mut problems = Vec::new();
     if let Some(memory) = facts.machine_memory

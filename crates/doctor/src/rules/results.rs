@@ -1,4 +1,4 @@
-//! The rules about calls and background work that keep failing. See docs/adr/0091.
+//! The rules about calls and background work that keep failing, and functions that lack resources. See docs/adr/0091.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use protocol::api::Severity::{self, Error, Warning};
 
 use super::{Problem, format_error, format_time};
 use crate::facts::ResultFacts;
+use crate::load::Shortages;
 
 /// The defaults of `alerting`.
 const FAILED_PERCENT: u32 = 50;
@@ -92,32 +93,88 @@ pub(super) fn background_work(name: &FunctionKey, facts: &ResultFacts) -> Option
         symptoms.push(format!(
             "has a growing backlog of {waiting} events and jobs, the oldest since {since}"
         ));
-        next_steps.push(", or raise its scaling.max".to_owned());
+        let next_step = "raise its scaling.max or limits.concurrency";
+        if symptoms.len() == 1 {
+            let remedy = format!(
+                "{next_step}, or see how long the work takes with `hearth calls {id} --space {space}`"
+            );
+            return Some(about_function(Warning, name, facts, &symptoms[0], &remedy));
+        }
+        next_steps.push(format!(", or {next_step}"));
     }
     next_steps.dedup();
     let state = symptoms.join("; it ");
     (!state.is_empty()).then(|| problem(Warning, name, facts, &state, &next_steps.concat()))
 }
 
+/// All shortages make one finding, because one often causes another.
+pub(super) fn resources(name: &FunctionKey, facts: &ResultFacts) -> Option<Problem> {
+    let (space, id) = name;
+    let limits = facts.limits?;
+    let values = |of: fn(&Shortages) -> Option<f64>| facts.shortages.iter().filter_map(of);
+    let mut symptoms = Vec::new();
+    let mut remedies = Vec::new();
+    if let Some(share) = values(|node| node.throttled_share).reduce(f64::max)
+        && let Some(cpus) = limits.cpus
+    {
+        let percent = share * 100.0;
+        symptoms.push(format!(
+            "is throttled by its CPU limit {percent:.0}% of the time (limits.cpus is {cpus})"
+        ));
+        remedies.push("raise limits.cpus".to_owned());
+    }
+    if let Some(share) = values(|node| node.memory_share).reduce(f64::max) {
+        let percent = share * 100.0;
+        let memory_mb = limits.memory_mb;
+        symptoms.push(format!(
+            "has an instance that uses {percent:.0}% of its memory limit (limits.memoryMb is {memory_mb})"
+        ));
+        remedies.push("raise limits.memoryMb, or look for a leak".to_owned());
+    }
+    if let Some(count) = values(|node| node.waiting_calls).reduce(|left, right| left + right) {
+        let max = limits.instances_max;
+        let concurrency = limits.concurrency;
+        symptoms.push(format!(
+            "is overloaded: calls keep waiting for a slot, recently {count} at once (scaling.max is {max}, and limits.concurrency is {concurrency})"
+        ));
+        remedies.push(format!(
+            "add slots, and see what limits them with `hearth function scaling {id} --space {space}`"
+        ));
+    }
+    let state = symptoms.join("; it ");
+    (!state.is_empty()).then(|| about_function(Warning, name, facts, &state, &remedies.join("; ")))
+}
+
+/// A problem whose cause is probably in the function's code.
 fn problem(
     severity: Severity,
-    (space, id): &FunctionKey,
+    name: &FunctionKey,
     facts: &ResultFacts,
     state: &str,
     next_steps: &str,
 ) -> Problem {
+    let (space, id) = name;
     let application = facts.application.as_ref();
-    let owner = application.map(|name| format!(" of application {name}"));
     let rollback = application
         .map(|name| format!("; to undo a release, run `hearth rollback {name} --space {space}`"));
-    let text = format!(
-        "function {id}{} in space {space} {state}",
-        owner.unwrap_or_default()
-    );
     let remedy = format!(
-        "run `hearth logs {id} --space {space}` and fix the cause{next_steps}{}; if this is expected, set the function's `alerting`",
+        "run `hearth logs {id} --space {space}` and fix the cause{next_steps}{}",
         rollback.unwrap_or_default()
     );
+    about_function(severity, name, facts, state, &remedy)
+}
+
+fn about_function(
+    severity: Severity,
+    (space, id): &FunctionKey,
+    facts: &ResultFacts,
+    state: &str,
+    remedy: &str,
+) -> Problem {
+    let application = facts.application.as_ref();
+    let owner = application.map_or_default(|name| format!(" of application {name}"));
+    let text = format!("function {id}{owner} in space {space} {state}");
+    let remedy = format!("{remedy}; if this is expected, set the function's `alerting`");
     Problem::new(severity, text, remedy)
         .in_space(space)
         .about(format!("function/{id}"))

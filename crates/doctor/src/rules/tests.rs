@@ -105,6 +105,7 @@ pub(super) fn healthy(settings: &Settings) -> Facts<'_> {
             free_bytes: 50 * GIB,
             free_inodes: None,
         }),
+        cpu_pressure: None,
         machine_memory: None,
         permanent_memory_mb: (900, 1000),
         certificates: vec![Certificate {
@@ -208,6 +209,12 @@ fn healthy_cluster_passes_all_checks() {
 }
 
 #[test]
+fn sustained_cpu_pressure_is_a_warning() {
+    let saturate = |facts: &mut Facts<'_>| facts.cpu_pressure = Some(0.9);
+    check(&by_hand(), saturate, "warning cpu a", "90% in use");
+}
+
+#[test]
 fn spaces_without_room_for_workflows_are_reported_once() {
     let fill = |facts: &mut Facts<'_>| {
         facts.workflow_quota = WorkflowQuota {
@@ -255,7 +262,7 @@ fn checks_without_facts_do_not_count_as_passed() {
         containers: None,
         ..healthy(&settings)
     };
-    let expected = "client_tls cluster_secret disk drains firewall memory nodes paused_functions queue records settings sign_up user_namespaces versions workflow_archives workflow_quota";
+    let expected = "client_tls cluster_secret cpu disk drains firewall memory nodes paused_functions queue records settings sign_up user_namespaces versions workflow_archives workflow_quota";
     assert_eq!(apply(&facts).checks.join(" "), expected);
 }
 

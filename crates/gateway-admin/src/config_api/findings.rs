@@ -66,7 +66,7 @@ pub(super) async fn collect(shared: &GatewayState) -> Result<Findings, Error> {
     operation_id = "list_space_findings",
     tag = "config",
     params(("space" = Space, Path, description = "The space")),
-    responses((status = 200, description = "The findings of the checks `workloads`, `calls`, `background_work` and `schedules`", body = Findings)),
+    responses((status = 200, description = "The findings of the checks `workloads`, `calls`, `background_work`, `resources` and `schedules`", body = Findings)),
 )]
 pub(super) async fn list_of_space(
     State(shared): State<Arc<GatewayState>>,

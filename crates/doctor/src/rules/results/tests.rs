@@ -163,6 +163,48 @@ fn symptoms_make_one_finding_whose_identity_does_not_change() {
 }
 
 #[test]
+fn shortages_of_all_nodes_make_one_warning_that_names_the_limits() {
+    let short = |waiting_calls, throttled_share, memory_share| Shortages {
+        waiting_calls,
+        throttled_share,
+        memory_share,
+    };
+    let facts = |enabled| ResultFacts {
+        shortages: vec![
+            short(Some(3.0), Some(0.3), None),
+            short(Some(4.0), Some(0.8), Some(0.93)),
+        ],
+        limits: Some(monitor::api::FunctionLimits {
+            cpus: Some(0.5),
+            memory_mb: 256,
+            concurrency: 4,
+            instances_max: 2,
+        }),
+        alerting: AlertingSpec {
+            enabled,
+            ..AlertingSpec::default()
+        },
+        ..ResultFacts::default()
+    };
+    let [finding] = &findings(facts(None))[..] else {
+        panic!("expected one finding")
+    };
+    assert_eq!(
+        (finding.check.as_str(), finding.severity),
+        ("resources", Warning)
+    );
+    assert_eq!(finding.subject.as_deref(), Some("function/web"));
+    for text in [
+        "80% of the time (limits.cpus is 0.5)",
+        "93% of its memory limit (limits.memoryMb is 256)",
+        "7 at once (scaling.max is 2, and limits.concurrency is 4)",
+    ] {
+        assert!(finding.problem.contains(text), "{finding:?}");
+    }
+    assert_eq!(findings(facts(Some(false))), []);
+}
+
+#[test]
 fn one_space_cannot_hide_the_failures_of_another() {
     let names = (0..30).map(|number| {
         (

@@ -20,7 +20,7 @@ section! {
         pub body_max: ByteSize = ByteSize::mib(6),
         /// Maximum total size of all request bodies in flight, not counting bodies of up to 64 KiB. Further requests
         /// get 503. Responses that clients have not read yet can use the same amount, and then go to disk. A function that
-        /// has reached its share of either gets 429.
+        /// has reached its share of either gets 429. Running jobs can also use this amount, and further ones wait.
         #[serde(with = "size")]
         pub bodies_max: ByteSize = ByteSize::mib(512),
         /// Maximum size of the request line and all headers of a request, from 4 to 256 KiB. A request may have at most 100 headers.

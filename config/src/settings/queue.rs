@@ -31,10 +31,10 @@ section! {
         pub function_share: f64 = 0.5,
         /// Maximum share of `len_max` and `bytes_max` for deliveries to all functions of one space. If `function_share` is greater, that applies.
         pub space_share: f64 = 0.9,
-        /// Maximum concurrent deliveries on this node. One function's share is up to 25% of them. It can borrow idle
-        /// permits up to its slots, while 25% stay free for other functions. A webhook or cloud function borrows only up
-        /// to its `limits.concurrent`. The last 5% are reserved for spaces with no running delivery. When another function
-        /// needs a borrowed permit, it gets it at once, and the borrower's delivery finishes in addition to this limit.
+        /// Concurrent deliveries that the functions on this node share. One function's share is up to 25% of them, and the last 5% are
+        /// reserved for spaces with no running delivery. Beyond its share, a function with instances fills its slots without permits,
+        /// up to 40 times this number for all functions together. A webhook or cloud function borrows idle permits up to its
+        /// `limits.concurrent`, while 25% stay free.
         pub permits: usize = 100,
         /// Time after which a delivery counts as lost if its task sends no heartbeat.
         #[serde(with = "super::duration_text")]

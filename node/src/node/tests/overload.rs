@@ -137,6 +137,43 @@ async fn caller_passes_the_jobs_that_a_peer_forwarded() {
     cluster.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn batch_fills_the_slots_of_all_nodes_and_yields_to_a_caller() {
+    let mut cluster = three_nodes().await;
+    register_on_each_node(&cluster, "embed", 60).await;
+    let caller = async {
+        sleep(Duration::from_secs(5)).await;
+        timeout(Duration::from_secs(7), call(&cluster, 2, "embed", 10)).await
+    };
+    let (took, outcome) = tokio::join!(run_batch(&cluster, "embed", 3 * 180), caller);
+    assert_eq!(outcome, Ok(Ok(())));
+    assert!(took < Duration::from_secs(35), "three rounds took {took:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_starts_all_instances_that_its_function_may_have() {
+    let mut cluster = three_nodes().await;
+    let function = json!({"scaling": {"max": 6}, "limits": {"concurrency": 30}});
+    register(&cluster, "embed", 300, function).await;
+    let took = run_batch(&cluster, "embed", 180).await;
+    assert!(took < Duration::from_secs(18), "one round took {took:?}");
+    cluster.stop().await;
+}
+
+/// Submits jobs of ten seconds to one node, and returns the time until all have finished.
+async fn run_batch(cluster: &Cluster, function: &str, len: usize) -> Duration {
+    let ids = Vec::from_iter((0..len).map(|number| format!("job-{number}")));
+    let jobs = Vec::from_iter(ids.iter().map(|id| json!({"id": id, "ms": 10_000})));
+    let begun = Instant::now();
+    let submitted = cluster.client(1).submit(function, &jobs).await.unwrap();
+    assert_eq!(submitted.status(), 202);
+    let has_finished = |id: &String| cluster.instances.has_finished_job(id);
+    let have_finished = || ids.iter().rev().all(has_finished);
+    support::testing::until_within("the jobs finish", Duration::from_mins(2), have_finished).await;
+    begun.elapsed()
+}
+
 async fn three_nodes() -> Box<Cluster> {
     let mut cluster = Cluster::start().await;
     cluster.start_node(2).await;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use protocol::api::ExecutionResult;
 use protocol::destination::Content;
 use protocol::event::{HTTP, is_json};
+use protocol::media_type::is_binary;
 use protocol::subscription::HTTP_REQUEST;
 use protocol::{Component, Effect, ErrorCode, Event, Failure};
 use queue::Delivery;
@@ -93,16 +94,17 @@ pub fn shown(
 ) -> Result<ReadableContent, serde_json::Error> {
     let is_whole = bytes.len() <= bytes_max;
     let mut encoding = None;
-    let value = if bytes.is_empty() {
+    let may_be_text = !content_type.is_some_and(is_binary);
+    let value = if may_be_text && bytes.is_empty() {
         to_raw_value(&())
-    } else if content_type.is_some_and(is_json) {
+    } else if may_be_text && content_type.is_some_and(is_json) {
         let json: &RawValue = serde_json::from_slice(bytes)?;
         if is_whole {
             Ok(json.to_owned())
         } else {
             to_raw_value(truncate(json.get(), bytes_max))
         }
-    } else if let Ok(text) = std::str::from_utf8(bytes) {
+    } else if may_be_text && let Ok(text) = std::str::from_utf8(bytes) {
         to_raw_value(truncate(text, bytes_max))
     } else {
         encoding = Some("base64".to_owned());
@@ -181,6 +183,20 @@ fn truncate(text: &str, bytes_max: usize) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn declared_bytes_are_base64_even_if_they_are_text() {
+        let binary = "application/octet-stream; charset=binary";
+        for (bytes, content_type, value, encoding) in [
+            ("abc", binary, r#""YWJj""#, Some("base64")),
+            ("", binary, r#""""#, Some("base64")),
+            ("abc", "application/octet-stream", r#""abc""#, None),
+        ] {
+            let content = shown(bytes.as_bytes(), Some(content_type), 16).unwrap();
+            assert_eq!(content.value.get(), value);
+            assert_eq!(content.encoding.as_deref(), encoding);
+        }
+    }
 
     #[test]
     fn excerpt_of_long_text_ends_with_a_whole_character() {

@@ -14,6 +14,7 @@ use protocol::api::{InvokeBody, InvokeRequest};
 use protocol::event::is_json;
 use protocol::invocation::{Chain, TraceContext};
 use protocol::json::{UnknownField, reject_mistakes};
+use protocol::media_type::is_binary;
 use protocol::{Component, Effect, ErrorCode, Failure, InvocationId, Qualifier, Space};
 use serde_json::error::Category;
 use serde_json::value::RawValue;
@@ -378,10 +379,14 @@ fn fail(
 /// member `encoding`, an empty body as null.
 fn answer_body(completed: &CompletedInvocation) -> Result<AnswerBody, Failure> {
     let body = completed.reply.body.expect_whole();
+    let content_type = completed.reply.content_type.as_deref();
+    if content_type.is_some_and(is_binary) {
+        return Ok(wrap_as_base64(body));
+    }
     if body.is_empty() {
         return Ok(wrap(Bytes::from_static(b"null")));
     }
-    if completed.reply.content_type.as_deref().is_some_and(is_json) {
+    if content_type.is_some_and(is_json) {
         let json: &RawValue = serde_json::from_slice(body).map_err(|error| {
             let message = format!("the function responded with invalid JSON: {error}");
             Failure::new(
@@ -403,13 +408,15 @@ fn answer_body(completed: &CompletedInvocation) -> Result<AnswerBody, Failure> {
             answer.push(b'}');
             Ok(AnswerBody::full(answer))
         }
-        Err(_) => {
-            let text = base64::engine::general_purpose::STANDARD.encode(body);
-            let mut answer = ANSWER_START.to_vec();
-            answer.extend_from_slice(format!(r#""{text}","encoding":"base64"}}"#).as_bytes());
-            Ok(AnswerBody::full(answer))
-        }
+        Err(_) => Ok(wrap_as_base64(body)),
     }
+}
+
+fn wrap_as_base64(body: &[u8]) -> AnswerBody {
+    let text = base64::engine::general_purpose::STANDARD.encode(body);
+    let mut answer = ANSWER_START.to_vec();
+    answer.extend_from_slice(format!(r#""{text}","encoding":"base64"}}"#).as_bytes());
+    AnswerBody::full(answer)
 }
 
 fn wrap(result: Bytes) -> AnswerBody {

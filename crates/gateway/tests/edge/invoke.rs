@@ -110,6 +110,10 @@ async fn results_of_every_media_type_are_wrapped() {
         r#""/wA=","encoding":"base64""#,
     )
     .await;
+    let binary = Some("application/octet-stream; Charset=binary");
+    check(binary, "abc".into(), r#""YWJj","encoding":"base64""#).await;
+    check(binary, "".into(), r#""","encoding":"base64""#).await;
+    check(Some("application/octet-stream"), "abc".into(), r#""abc""#).await;
     // Larger than a result that is copied into one piece.
     let large = format!("[\"{}\"]", "x".repeat(300_000));
     check(json, large.clone().into(), &large).await;

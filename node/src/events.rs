@@ -87,6 +87,7 @@ impl Queues {
             custom_meters,
         } = self;
         let lambda = &settings.lambda;
+        let bodies_max = settings.limits.bodies_max.as_u64();
         let settings = &settings.queue;
         let system_meters = delivery::Meters::system();
         let limits = Limits {
@@ -125,10 +126,10 @@ impl Queues {
             })
         };
         let custom_guarantee = custom.guarantee();
-        let invoker = DeliveryInvoker::new(Arc::clone(&emitter), custom_guarantee);
+        let invoker = DeliveryInvoker::new(Arc::clone(&emitter), custom_guarantee)
+            .with_memory_budget(bodies_max);
         let custom = start(custom, invoker, settings.permits, custom_meters);
-        let invoker =
-            DeliveryInvoker::new(Arc::clone(&emitter), system.guarantee()).within_permits();
+        let invoker = DeliveryInvoker::new(Arc::clone(&emitter), system.guarantee());
         let system = start(system, invoker, settings.system_permits, system_meters);
         Events {
             emitter,

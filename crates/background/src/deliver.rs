@@ -27,7 +27,9 @@ use crate::callee::{Callee, alias_of, delivery_settings};
 use crate::destinations::{self, CompletionNotice};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
+use crate::executions::payload_bytes;
 use crate::groups::{self, EventMember, GroupAdmission, requeue};
+use crate::memory_budget::MemoryBudget;
 use crate::scheduler::overlap;
 use crate::{content, loops, node, pause, results, workflows};
 
@@ -48,8 +50,8 @@ const ANSWER_CHARS_MAX: usize = 512;
 pub struct DeliveryInvoker {
     emitter: Arc<Emitter>,
     guarantee: DeliveryGuarantee,
-    /// Whether every delivery needs a permit, even if its function has free slots.
-    needs_permits: bool,
+    /// Without a budget, only the queue's permits bound the memory, so every delivery needs one.
+    memory: Option<MemoryBudget>,
 }
 
 impl DeliveryInvoker {
@@ -58,14 +60,15 @@ impl DeliveryInvoker {
         Self {
             emitter,
             guarantee,
-            needs_permits: false,
+            memory: None,
         }
     }
 
-    /// Limits functions with instances by the queue's permits, like webhooks.
-    pub fn within_permits(self) -> Self {
+    /// Lets functions with instances fill their slots without permits, as long as large payloads and results fit into this
+    /// much memory.
+    pub fn with_memory_budget(self, bytes_max: u64) -> Self {
         Self {
-            needs_permits: true,
+            memory: Some(MemoryBudget::new(bytes_max)),
             ..self
         }
     }
@@ -202,6 +205,11 @@ impl DeliveryInvoker {
         let emitter = &self.emitter;
         let leased = attempt.leased;
         let delivery = &leased.delivery;
+        let memory = self.memory.as_ref();
+        let _reserved = match memory {
+            Some(memory) => memory.reserve(delivery, payload_bytes(delivery))?,
+            None => None,
+        };
         match delivery.origin {
             Origin::Execution(id) => {
                 let executions = emitter.executions();
@@ -215,7 +223,7 @@ impl DeliveryInvoker {
                         return Ok(Settled::Void);
                     }
                 }
-                execution::run(emitter, attempt, id, &function).await
+                execution::run(emitter, attempt, id, &function, memory).await
             }
             Origin::Workflow(id) => Box::pin(workflows::deliver(emitter, attempt, id)).await,
             Origin::End(_) => self.deliver_end(attempt).await.map(|()| Settled::Delivered),
@@ -504,7 +512,9 @@ impl Deliver for DeliveryInvoker {
         let function = &registered.function;
         match slots_of(function) as usize {
             0 => Capacity::Unknown,
-            slots if self.needs_permits || function.contract().is_none() => Capacity::Remote(slots),
+            slots if self.memory.is_none() || function.contract().is_none() => {
+                Capacity::Remote(slots)
+            }
             slots => Capacity::Instances(slots),
         }
     }

@@ -59,6 +59,7 @@ mod fixtures;
 mod groups;
 mod key_retention;
 mod loops;
+mod memory_budget;
 mod mirror;
 mod node;
 mod parked;

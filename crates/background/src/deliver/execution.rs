@@ -21,6 +21,7 @@ use crate::executions::{
     Success, concurrent_change, conversion,
 };
 use crate::groups::postponed;
+use crate::memory_budget::MemoryBudget;
 use crate::node::{admit, check_reserved, failed_before_call, loaded};
 use crate::{content, destinations, loops};
 
@@ -78,6 +79,7 @@ pub(super) async fn run(
     attempt: &Attempt<'_>,
     id: ExecutionId,
     function: &Function,
+    memory: Option<&MemoryBudget>,
 ) -> Result<Completion, Failure> {
     let node = emitter.node();
     let delivery = &*attempt.leased.delivery;
@@ -141,6 +143,9 @@ pub(super) async fn run(
         }
         outcome = call => outcome,
     };
+    if let (Some(memory), Ok(completed)) = (memory, &outcome) {
+        memory.record_result(delivery, completed.reply.body.expect_whole().len());
+    }
     match outcome {
         Ok(completed) => succeed(emitter, &gate, &submitted, completed).await,
         Err(failed) => fail(&gate, *failed).await,

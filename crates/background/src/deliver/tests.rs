@@ -139,7 +139,7 @@ async fn slots_follow_the_scaling_and_limits_of_the_function() {
     let queues = Queues::start(&Settings::default(), Arc::clone(&node) as _, None);
     let deliver = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtLeastOnce);
     let system = DeliveryInvoker::new(Arc::clone(&queues.emitter), DeliveryGuarantee::AtMostOnce);
-    let system = system.within_permits();
+    let deliver = deliver.with_memory_budget(1 << 20);
     let id = "f".parse().unwrap();
     let slots = || deliver.slots(&Space::default_space(), &id);
     assert_eq!(slots(), Unknown);

@@ -52,7 +52,7 @@ use crate::up::{self, UpArgs};
 use crate::user::{self, UserCommand};
 use crate::version::{self, VersionCommand};
 use crate::volume::{self, VolumeCommand};
-use crate::{credentials, dev_node, doctor, local, project_space, schema};
+use crate::{credentials, dev_node, doctor, local, project_space, schema, top};
 
 /// The subcommands for operators.
 #[derive(Debug, Clone, Subcommand)]
@@ -114,6 +114,10 @@ pub enum Command {
     /// List recent calls, with their status and duration
     #[command(after_help = EXIT_CODES)]
     Calls(CallsArgs),
+
+    /// Show the calls, latency, waiting work, CPU and memory of each function
+    #[command(after_help = top::AFTER_HELP)]
+    Top,
 
     /// Delete a function; short for `function delete`
     #[command(after_help = EXIT_CODES)]
@@ -520,6 +524,7 @@ async fn perform(
         Command::Import(args) => backup::import(options, args, console).await,
         Command::Cluster(args) => cluster::run(options, args, console).await,
         Command::Alert(command) => Box::pin(alert::run(options, command, console)).await,
+        Command::Top => Box::pin(top::run(options, console)).await,
         Command::Doctor => doctor::run(options, console).await,
         Command::Ready(args) => ready::run(options, args, console).await,
     }

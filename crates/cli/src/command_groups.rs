@@ -20,6 +20,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "exec",
             "proxy",
             "calls",
+            "top",
             "delete",
             "function",
             "build",
@@ -66,7 +67,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// The commands listed when `hearth` runs without arguments.
-const EVERYDAY: [&str; 21] = [
+const EVERYDAY: [&str; 22] = [
     "dev",
     "new",
     "init",
@@ -76,6 +77,7 @@ const EVERYDAY: [&str; 21] = [
     "list",
     "logs",
     "calls",
+    "top",
     "delete",
     "secret",
     "domain",

@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use protocol::api::{Finding, Findings, Severity};
-use reqwest::StatusCode;
 
-use crate::api::{Api, ApiResponse, paths};
+use crate::api::paths;
 use crate::console::Console;
 use crate::execution::format_time;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
+use crate::records::cluster_or_space;
 
 /// The end of the help.
 pub(crate) const AFTER_HELP: &str = "\
-With --space, check only the functions and schedules of that space. Its members can do this too.
+With --space, or if you are not an admin, this checks only the functions and schedules of the selected space.
 
 Exit codes:
   0   No check found an error; there may be warnings
   1   A check found an error, the space does not exist, or the node does not respond
   64  Invalid usage or input; no request was sent
-  77  Not authorised: without --space, the command needs an admin's token";
+  77  Not authorised";
 
 /// A node responds within 6 s, even if its peers and etcd do not.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -29,8 +29,10 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// # Errors
 /// When one of them is an error, or the node rejects the request.
 pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    let response = match request(options).await {
-        Ok(response) => response,
+    let of_cluster = paths::findings().get().timeout(TIMEOUT);
+    let of_space = paths::space_findings(&options.space).get().timeout(TIMEOUT);
+    let (response, space) = match cluster_or_space(options, of_cluster, of_space).await {
+        Ok(found) => found,
         Err(failure) => return report_failure(options, failure, console),
     };
     let report: Findings = response.json()?;
@@ -38,6 +40,12 @@ pub(crate) async fn run(options: &Options, console: &mut Console<'_>) -> Result<
         && report.findings.is_empty()
     {
         crate::space::require_existing(options, space).await?;
+    }
+    if let Some(space) = space.filter(|_| options.explicit_space().is_none()) {
+        writeln!(
+            console.err,
+            "checking only space {space}; an admin can check the cluster"
+        )?;
     }
     print(options, &report, &response.text(), console)
 }
@@ -76,18 +84,6 @@ pub(crate) fn report_failure(
     };
     let json = serde_json::to_string(&report).expect("findings have no maps");
     print(options, &report, &json, console)
-}
-
-async fn request(options: &Options) -> Result<ApiResponse, Failure> {
-    let space = options.explicit_space();
-    let path = space.map_or_else(paths::findings, paths::space_findings);
-    let call = path.get().timeout(TIMEOUT);
-    let response = Api::config(options)?.call(call).await?;
-    if response.status == StatusCode::FORBIDDEN && space.is_none() {
-        let hint = "a member can check the workloads of a space with `hearth doctor --space NAME`";
-        return Err(response.failure().hint(hint));
-    }
-    response.accept()
 }
 
 fn print(
@@ -146,7 +142,7 @@ pub(crate) fn describe_finding(finding: &Finding) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Server, check_ok};
+    use crate::testing::{Server, check_ok, run_adjusted};
 
     const PASSED: &str = r#"{"checks":["workloads"],"findings":[]}"#;
     const SPACES: &str = r#"{"spaces":["team"]}"#;
@@ -225,6 +221,18 @@ mod tests {
     fn refusal_is_no_finding() {
         let outcome = Server::new(&[("403 Forbidden", &[], r#"{"error":"no"}"#)]).run("doctor");
         assert_eq!((outcome.code, outcome.out.as_str()), (77, ""));
-        assert!(outcome.err.contains("doctor --space"), "{}", outcome.err);
+    }
+
+    #[test]
+    fn member_checks_the_space_of_the_variable() {
+        let forbidden = r#"{"error":"no"}"#;
+        let server = Server::new(&[("403 Forbidden", &[], forbidden), ("200 OK", &[], PASSED)]);
+        let line = format!("--api {} doctor", server.url);
+        let outcome = run_adjusted(&line, "", false, |options| {
+            options.selected_space = Some("team".parse().unwrap());
+        });
+        check_ok(&outcome, "all checks passed: workloads\n");
+        assert!(outcome.err.contains("only space team"), "{outcome:?}");
+        assert_eq!(server.requests()[1].line, "GET /v1/spaces/team/findings");
     }
 }

@@ -82,6 +82,7 @@ mod template;
 pub mod test_client;
 #[cfg(test)]
 mod testing;
+mod top;
 mod trust;
 mod up;
 mod user;

@@ -224,6 +224,7 @@ fn uses_default_space(command: &Command) -> bool {
         | Command::Alias(_)
         | Command::App(_)
         | Command::Delete(_)
+        | Command::Doctor
         | Command::Domain(_)
         | Command::Emit(_)
         | Command::EventType(_)
@@ -237,6 +238,7 @@ fn uses_default_space(command: &Command) -> bool {
         | Command::Secret(_)
         | Command::Space(SpaceCommand::Get | SpaceCommand::Set(_))
         | Command::Subscription(_)
+        | Command::Top
         | Command::Trust(_)
         | Command::Version { command: Some(_) } => true,
         _ => false,

@@ -1,5 +1,7 @@
 //! Shared helpers that list, print and delete records.
 
+use protocol::Space;
+use reqwest::StatusCode;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -65,6 +67,23 @@ pub(crate) async fn fetch_or_print<T: DeserializeOwned>(
         return Ok(None);
     }
     response.json().map(Some)
+}
+
+/// Requests a report about the cluster. With `--space`, or if the user is not an admin, requests the report about the
+/// selected space instead, and returns that space too.
+pub(crate) async fn cluster_or_space<'a, T>(
+    options: &'a Options,
+    of_cluster: Call<T>,
+    of_space: Call<T>,
+) -> Result<(ApiResponse, Option<&'a Space>), Failure> {
+    let api = Api::config(options)?;
+    if options.explicit_space().is_none() {
+        let response = api.call(of_cluster).await?;
+        if response.status != StatusCode::FORBIDDEN {
+            return Ok((response.accept()?, None));
+        }
+    }
+    Ok((api.request(of_space).await?, Some(&options.space)))
 }
 
 /// Prints the response verbatim with `--json`, and `message` otherwise.

@@ -47,7 +47,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
     ]),
     (SpaceUse::Narrows, &[
         "dead-letter list", "dead-letter show", "dead-letter redrive", "dead-letter purge", "key list", "admin users", "space list",
-        "doctor", "alert silence",
+        "doctor", "top", "alert silence",
     ]),
     (SpaceUse::Refused, &[
         "node", "cluster", "cluster rotate-secret", "export", "import", "user delete", "key revoke",
@@ -71,7 +71,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
 #[rustfmt::skip]
 const READ_ONLY: &[&str] = &[
     "list", "get", "show", "wait", "logs", "calls", "releases", "scaling", "backups", "shared", "me", "users", "machines", "audit",
-    "doctor", "ready", "console", "export", "cluster", "login", "logout", "version", "silences",
+    "doctor", "top", "ready", "console", "export", "cluster", "login", "logout", "version", "silences",
 ];
 
 /// The IDs of the global options that came from the command line rather than from environment variables.

@@ -5,11 +5,12 @@ use clap::error::ContextKind;
 use crate::failure::Failure;
 
 #[rustfmt::skip]
-const HINTS: [(&[&str], &str); 11] = [
+const HINTS: [(&[&str], &str); 12] = [
     (&["deploy", "apply", "app deploy", "function deploy"], "`hearth up` deploys the application or function in this directory"),
     (&["status"], "`hearth cluster` shows the nodes, `hearth app list` the applications, and `hearth doctor` any problems"),
     (&["nodes", "cluster status", "cluster list", "cluster nodes"], "`hearth cluster` shows the nodes, and `hearth doctor` checks them"),
     (&["ps", "ls"], "`hearth list` shows the functions, and `hearth function scaling ID` the instances of one"),
+    (&["stats", "metrics"], "`hearth top` shows the calls, latency, CPU and memory of each function"),
     (&["function restart", "app restart"], "`hearth restart NAME` restarts a function or an application"),
     (&["scale"], "set scaling.min and scaling.max in hearth.toml, then run `hearth up`; `hearth function scaling ID` shows the instances"),
     (&["job", "jobs"], "`hearth invoke ID --async` queues a job, `hearth execution list` shows jobs, and `hearth schedule list` their schedules"),

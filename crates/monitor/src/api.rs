@@ -10,8 +10,8 @@ mod events;
 
 pub use self::events::{EventMatch, EventMatches, EventProbe, EventStep, EventSteps};
 pub use activity::{
-    Activity, CallFailure, CallHistory, CallRates, FunctionActivity, HistoryRange, NodeActivity,
-    Placement, QueueDepth, ResourceUsage,
+    Activity, CallFailure, CallHistory, CallRates, FunctionActivity, FunctionLimits, HistoryRange,
+    NodeActivity, Placement, QueueDepth, ResourceUsage,
 };
 pub use dead_letters::{DeadLetterFilter, DeadLetterReason, DeadLetterSearch, DeadLettersChanged};
 

@@ -70,6 +70,7 @@ paths! {
     cluster_addresses() -> types::NodeList = cluster() / "addresses";
     authority() -> types::ClusterCa = cluster() / "authority";
     acme() = cluster() / "acme";
+    activity() = cluster() / "activity";
     findings() -> api::Findings = cluster() / "findings";
     alert_targets() -> AlertTargetList = cluster() / "alerts";
     new_alert_target() -> AlertTargetStatus = alert_targets();
@@ -100,6 +101,7 @@ paths! {
     viewer(space: &Space, user: &str) = space(space) / "viewers" / user;
     audit(space: &Space) -> types::AuditPage = space(space) / "audit";
     calls(space: &Space) -> types::CallList = space(space) / "calls";
+    space_activity(space: &Space) = space(space) / "activity";
     logs(space: &Space) = space(space) / "logs";
 
     functions(space: &Space) = space(space) / "functions";

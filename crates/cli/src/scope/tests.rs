@@ -112,9 +112,9 @@ fn lists_leave_out_other_spaces() {
     for command in commands(SpaceUse::Narrows) {
         let line = match command.as_str() {
             // See `named_dead_letter_of_another_space_is_refused`.
-            // `doctor` asks another route; see `space_is_checked_only_if_it_is_named`.
+            // `doctor` and `top` ask another route; see `space_is_checked_only_if_it_is_named`.
             // `alert silence` lists nothing; see `silence_sends_its_conditions`.
-            "dead-letter show" | "doctor" | "alert silence" => continue,
+            "dead-letter show" | "doctor" | "top" | "alert silence" => continue,
             "dead-letter redrive" | "dead-letter purge" => format!("{command} --all"),
             _ => format!("{command} --json"),
         };

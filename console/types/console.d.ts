@@ -12,8 +12,21 @@ interface JSON {
 /** The text fields of a form, by name. */
 type Fields = Record<string, string>;
 
-/** Submits a dialog, and returns the message of its success. The signal is aborted when the dialog closes. */
-type Submit = (fields: Fields, closed: AbortSignal) => Promise<string>;
+/** Submits a dialog, and returns the message of its success. The signal is aborted when the user stops it, or leaves the page. */
+type Submit = (fields: Fields, stopped: AbortSignal, context: DialogContext) => Promise<string>;
+
+/** A record as the user saw it, and its path. */
+interface OpenedRecord {
+  path: string;
+  record: any;
+}
+
+interface DialogContext extends OpenedRecord {
+  /** The header that makes a request fail if the record has changed since the dialog opened. */
+  unchanged: Fields;
+  /** The idempotency key of the form. */
+  key: string;
+}
 
 /** What the address of the page names: `#/PAGE/ID/TAB?space=SPACE&QUERY`. */
 interface Route {

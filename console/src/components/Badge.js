@@ -15,8 +15,8 @@ const TONES = Object.entries({
     'valid',
     'mounted',
   ],
-  info: ['live', 'frozen', 'queued', 'started', 'running', 'admin', 'checking', 'ordering', 'waiting', 'ready'],
-  warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning', 'degraded', 'recent errors', 'paused'],
+  info: ['live', 'frozen', 'queued', 'started', 'running', 'admin', 'checking', 'ordering', 'waiting', 'delayed', 'ready'],
+  warn: ['reconnecting', 'draining', 'drained', 'silent', 'retrying', 'warning', 'degraded', 'recent errors', 'paused', 'stopping'],
   bad: [
     'dead',
     'failing',
@@ -29,6 +29,7 @@ const TONES = Object.entries({
     'unhealthy',
     'refused',
     'away',
+    'missing',
   ],
 });
 

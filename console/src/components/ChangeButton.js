@@ -1,10 +1,10 @@
 import { html } from '../lib/html.js';
 import { DialogButton } from './DialogButton.js';
 
-const WAITING = 'Waiting for the new instances to start. The old ones keep serving. Cancel to keep them.';
+const WAITING = 'Waiting for the new instances to start. The old ones keep serving.';
 
 /**
- * A `DialogButton` for a change that replaces instances. Its request must use `changeUrl`, and end with the dialog's signal.
+ * A `DialogButton` for a change that replaces instances. Its request must use `changeUrl`, and end with the signal of `onSubmit`.
  * @param {Parameters<typeof DialogButton>[0]} props
  */
 export function ChangeButton({ children, ...props }) {

@@ -7,6 +7,6 @@ import { ErrorNotice } from './ErrorNotice.js';
  */
 export function Pending({ resource: { data, error, reload } }) {
   if (error)
-    return html`<div class="row"><${ErrorNotice} error=${error} /><button onClick=${reload}>Try again</button></div>`;
+    return html`<div class="row"><${ErrorNotice} error=${error} /><button type="button" onClick=${reload}>Try again</button></div>`;
   return !data && html`<p class="muted" aria-busy="true">Loading…</p>`;
 }

@@ -142,7 +142,8 @@ async function sendOnce(path, { api, method, body, headers, signal = AbortSignal
       },
     });
   } catch (cause) {
-    throw new NoResponse(`No response from ${origin}.`, { cause });
+    const doubt = method && method !== 'GET' ? ' The request may still have arrived.' : '';
+    throw new NoResponse(`No response from ${origin}.${doubt}`, { cause });
   }
 }
 

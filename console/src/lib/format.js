@@ -53,7 +53,8 @@ export function formatDuration(ms) {
   if (ms == null) return '–';
   if (ms < 1000) return `${NUMBER.format(Math.max(ms, 0))} ms`;
   if (ms < 120_000) return `${NUMBER.format(ms / 1000)} s`;
-  return ms < 7_200_000 ? `${Math.round(ms / 60_000)} min` : `${Math.round(ms / 3_600_000)} h`;
+  if (ms < 7_200_000) return `${Math.round(ms / 60_000)} min`;
+  return ms < 259_200_000 ? `${Math.round(ms / 3_600_000)} h` : `${Math.round(ms / 86_400_000)} days`;
 }
 
 /**
@@ -62,6 +63,19 @@ export function formatDuration(ms) {
  */
 export const formatTime = (date) =>
   (date.toDateString() === new Date().toDateString() ? TIME : DATE_AND_TIME).format(date);
+
+/**
+ * A date and time in another zone. Empty if the browser does not know the zone.
+ * @param {Date} date
+ * @param {string} timeZone
+ */
+export function formatTimeIn(date, timeZone) {
+  try {
+    return date.toLocaleString('en', { ...CLOCK, month: 'short', day: 'numeric', timeZone });
+  } catch {
+    return '';
+  }
+}
 
 /** @param {number} bytes */
 export function formatBytes(bytes) {

@@ -5,6 +5,10 @@ import { isObject, writeJson } from './json.js';
 /** A function is failing if at least this share of its calls does. */
 const FAILING_SHARE = 0.05;
 
+/** Credentials of other clouds, and the headers of a webhook. */
+const CREDENTIAL =
+  /^provider\.(awsSecretAccessKey|awsSessionToken|functionKey|key|serviceAccountKey\.private_key|headers\.[^.]+)$/;
+
 /** @param {Api['CallRates']} rates */
 export const errorShare = (rates) => Math.min(1, rates.callsPerSecond && rates.errorsPerSecond / rates.callsPerSecond);
 
@@ -92,6 +96,13 @@ export function flattenSettings(record, prefix = '') {
 }
 
 /**
+ * The value of a setting, unless it is a credential. Those are shown only in the editor.
+ * @param {string} name
+ * @param {string} [value]
+ */
+export const showSetting = (name, value) => (value === undefined ? 'not set' : CREDENTIAL.test(name) ? 'hidden' : value);
+
+/**
  * The settings in which two records differ.
  * @param {object} from
  * @param {object} to
@@ -101,6 +112,6 @@ export function changedSettings(from, to) {
   const [before, after] = [flattenSettings(from), flattenSettings(to)];
   const changed = Object.keys({ ...before, ...after }).filter((name) => before[name] !== after[name]);
   return Object.fromEntries(
-    changed.map((name) => [name, `${before[name] ?? 'not set'} → ${after[name] ?? 'not set'}`]),
+    changed.map((name) => [name, `${showSetting(name, before[name])} → ${showSetting(name, after[name])}`]),
   );
 }

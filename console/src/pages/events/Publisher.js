@@ -16,11 +16,14 @@ import { Matches } from './Matches.js';
 export function Publisher({ space, onPublished }) {
   const [result, setResult] = useState(/** @type {{ id?: string, matches?: Api['EventMatch'][] }} */ ({}));
 
-  /** @param {Fields} fields */
-  async function publish({ type, data, path, extra, dryRun }) {
+  /**
+   * @param {Fields} fields
+   * @param {string} key
+   */
+  async function publish({ type, data, path, extra, dryRun }, key) {
     parseJson('The data', data);
     const attributes = {
-      id: randomId(),
+      id: key,
       source: '/console',
       datacontenttype: 'application/json',
       ...parseJson('The list of attributes', extra),
@@ -35,7 +38,7 @@ export function Publisher({ space, onPublished }) {
     // In binary mode: by these headers, the node recognizes the preflight of an event.
     const { datacontenttype, ...named } = { ...attributes, specversion: '1.0', type };
     const encoded = Object.entries(named).map(([name, value]) => [`ce-${name}`, encodeURI(String(value))]);
-    const headers = { space, 'content-type': datacontenttype, ...Object.fromEntries(encoded) };
+    const headers = { space, 'content-type': datacontenttype, 'idempotency-key': key, ...Object.fromEntries(encoded) };
     const body = data.trim() || 'null';
     await sendChecked(path.split('/').map(encodeURIComponent).join('/'), {
       api: 'events',
@@ -67,9 +70,4 @@ export function Publisher({ space, onPublished }) {
       <${Card} title="Matching subscriptions" actions=${follow}><${Matches} space=${space} matches=${result.matches} /><//>
     </div>
   `;
-}
-
-/** Pages without TLS lack `crypto.randomUUID`. */
-function randomId() {
-  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join('');
 }

@@ -10,13 +10,13 @@ import { KeepOption, replaceSettings } from './replace-settings.js';
  * @param {import('./FunctionPage.js').TabProps & { published: Api['PublishedVersion'], onDone: () => void }} props
  */
 export function RestoreVersion(props) {
-  const { id, record, application, published, onDone } = props;
+  const { id, path, application, published, onDone } = props;
 
   /** @type {Submit} */
-  async function restore(fields, closed) {
+  async function restore(fields, stopped, { unchanged }) {
     const settings = { ...published.function, version: undefined };
     const description = `Before the rollback to version ${published.version}`;
-    const stored = await replaceSettings(props, { settings, description, fields, closed }).finally(onDone);
+    const stored = await replaceSettings(props, { settings, description, fields, unchanged, stopped }).finally(onDone);
     if ('provider.digest' in changedSettings(stored, published.function)) {
       throw new Error(
         `The settings are restored, but not the image: ${describeSource(stored)} now refers to a different image. ` +
@@ -25,11 +25,16 @@ export function RestoreVersion(props) {
     }
     return `${id} has the settings of version ${published.version} again.`;
   }
+
+  /** @param {Api['Function']} record */
+  const view = (record) => html`
+    <${ReleaseNotice} application=${application} />
+    ${!application && html`<p>This applies to events, schedules and calls without a version. Aliases are not changed.</p>`}
+    <${Facts} facts=${changedSettings(record, published.function)} />
+  `;
   return html`
-    <${ChangeButton} label="Roll back to this version" title="Roll ${id} back to version ${published.version}" submit="Roll back" onSubmit=${restore}>
-      <${ReleaseNotice} application=${application} />
-      ${!application && html`<p>This applies to events, schedules and calls without a version. Aliases are not changed.</p>`}
-      <${Facts} facts=${changedSettings(record, published.function)} />
+    <${ChangeButton} label="Roll back to this version" title="Roll ${id} back to version ${published.version}" submit="Roll back"
+      path=${path} view=${view} onSubmit=${restore}>
       <${KeepOption} />
     <//>
   `;

@@ -16,20 +16,20 @@ import { RestoreVersion } from './RestoreVersion.js';
 
 /** @param {import('./FunctionPage.js').TabProps} props */
 export function VersionsTab(props) {
-  const { path, record, etag } = props;
+  const { path, record } = props;
   /** @type {Resource<Api['Versions']>} */
   const list = useResource(`${path}/versions`);
   const versions = list.data?.versions.toReversed();
 
-  /** @param {Fields} fields */
-  async function publish({ description }) {
-    const { version } = await request(
-      'POST',
-      `${path}/versions`,
-      { description: description || undefined },
-      { 'if-match': etag },
-    );
+  function reload() {
+    props.reload();
     list.reload();
+  }
+
+  /** @type {Submit} */
+  async function publish({ description }, _stopped, { unchanged }) {
+    const { version } = await request('POST', `${path}/versions`, { description: description || undefined }, unchanged);
+    reload();
     return `Published the current settings as version ${version}.`;
   }
 
@@ -48,13 +48,13 @@ export function VersionsTab(props) {
       title: 'Actions',
       kind: 'actions',
       cell: (row) => html`
-        ${differences(row) && html`<${RestoreVersion} ...${props} published=${row} onDone=${list.reload} />`}
+        ${differences(row) && html`<${RestoreVersion} ...${props} published=${row} onDone=${reload} />`}
         <${DeleteButton} name="${props.id}:${row.version}" target="${path}/versions/${row.version}" onDone=${list.reload} />
       `,
     },
   ];
   const publishButton = html`
-    <${DialogButton} label="Publish version" submit="Publish" onSubmit=${publish}>
+    <${DialogButton} label="Publish version" submit="Publish" path=${path} onSubmit=${publish}>
       <${Field} label="Description" name="description" />
     <//>
   `;

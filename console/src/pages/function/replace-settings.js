@@ -1,7 +1,7 @@
 // Replaces a function's record, for an edit or a rollback.
 
 import { changeUrl } from '../../components/ChangeButton.js';
-import { ApiError, request, requestOrAsk } from '../../lib/api.js';
+import { request, requestOrAsk } from '../../lib/api.js';
 import { functionState, workerCopies } from '../../lib/functions.js';
 import { html } from '../../lib/html.js';
 
@@ -20,35 +20,23 @@ export const KeepOption = () => html`
  * @param {unknown} change.settings the new record
  * @param {string} change.description of the version that keeps the current settings
  * @param {Fields} change.fields of a `ChangeButton` with the `KeepOption`
- * @param {AbortSignal} change.closed
+ * @param {Fields} change.unchanged the header with the revision that is replaced
+ * @param {AbortSignal} change.stopped
  * @returns {Promise<Api['Function']>}
  */
-export async function replaceSettings(props, { settings, description, fields, closed }) {
-  const { path, etag, reload, application } = props;
-  const unchanged = { 'if-match': etag };
-  try {
-    // Only the current record can be published, so this cannot wait until the change has succeeded.
-    if (fields.keep)
-      await request('POST', `${path}/versions`, { description: description + warning(props) }, unchanged);
-    if (fields.immediate || application) {
-      const stored = await requestOrAsk('PUT', changeUrl(path, fields), settings, unchanged, closed);
-      reload();
-      return stored;
-    }
-    // Unlike a PUT, a deploy also starts a function that has no instances.
-    const body = { function: settings, check: 'starts' };
-    /** @type {Api['FunctionDeployed']} */
-    const deployed = await requestOrAsk('POST', changeUrl(`${path}/deploy`, fields), body, unchanged, closed);
-    reload();
-    const { error } = deployed.check;
-    if (error) throw new Error(`The settings are saved, but the function does not start: ${error}`);
-    return deployed.function;
-  } catch (cause) {
-    if (!(cause instanceof ApiError && cause.status === 412)) throw cause;
-    throw new Error('Someone else has changed this function. Cancel, and select the tab again to load the changes.', {
-      cause,
-    });
-  }
+export async function replaceSettings(props, { settings, description, fields, unchanged, stopped }) {
+  const { path, application } = props;
+  // Only the current record can be published, so this cannot wait until the change has succeeded.
+  if (fields.keep) await request('POST', `${path}/versions`, { description: description + warning(props) }, unchanged);
+  if (fields.immediate || application)
+    return requestOrAsk('PUT', changeUrl(path, fields), settings, unchanged, stopped);
+  // Unlike a PUT, a deploy also starts a function that has no instances.
+  const body = { function: settings, check: 'starts' };
+  /** @type {Api['FunctionDeployed']} */
+  const deployed = await requestOrAsk('POST', changeUrl(`${path}/deploy`, fields), body, unchanged, stopped);
+  const { error } = deployed.check;
+  if (error) throw new Error(`The settings are saved, but the function does not start: ${error}`);
+  return deployed.function;
 }
 
 /**

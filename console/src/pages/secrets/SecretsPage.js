@@ -12,22 +12,34 @@ import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
 
+/**
+ * The header that makes a request fail if the secret has changed since the dialog read the list.
+ * @param {string} name
+ * @param {{ record: Api['Secrets'] }} opened
+ */
+const unchanged = (name, { record }) => ({
+  'if-match': `"${record.secrets.find((secret) => secret.name === name)?.version}"`,
+});
+
 /** @param {Route} route */
 export function SecretsPage({ space }) {
+  const path = spacePath(space, 'secrets');
   /** @type {Resource<Api['Secrets']>} */
-  const list = useResource(spacePath(space, 'secrets'));
+  const list = useResource(path);
 
   /** @type {Submit} */
-  async function save(given, closed) {
+  async function save(given, stopped, opened) {
     const { name, value } = given;
-    await request('PUT', changeUrl(spacePath(space, 'secrets', name), given), { value }, {}, closed);
+    const condition = opened.record ? unchanged(name, opened) : { 'if-none-match': '*' };
+    await request('PUT', changeUrl(spacePath(space, 'secrets', name), given), { value }, condition, stopped);
     list.reload();
     return `Saved ${name}.`;
   }
 
   /** @type {(name: string) => Submit} */
-  const restore = (name) => async (given, closed) => {
-    await request('POST', changeUrl(spacePath(space, 'secrets', name, 'restore'), given), undefined, {}, closed);
+  const restore = (name) => async (given, stopped, opened) => {
+    const url = changeUrl(spacePath(space, 'secrets', name, 'restore'), given);
+    await request('POST', url, undefined, unchanged(name, opened), stopped);
     list.reload();
     return `Restored ${name}.`;
   };
@@ -46,10 +58,10 @@ export function SecretsPage({ space }) {
       title: 'Actions',
       kind: 'actions',
       cell: ({ name, restorableUntil }) => html`
-        <${ChangeButton} label="Replace" title="Replace ${name}" submit="Save" onSubmit=${save}>${fields(name)}<//>
+        <${ChangeButton} label="Replace" title="Replace ${name}" submit="Save" path=${path} onSubmit=${save}>${fields(name)}<//>
         ${
           restorableUntil &&
-          html`<${ChangeButton} label="Restore" title="Restore ${name}" onSubmit=${restore(name)}>
+          html`<${ChangeButton} label="Restore" title="Restore ${name}" path=${path} onSubmit=${restore(name)}>
           <p>The secret gets its previous value back, and the functions that use it are restarted.</p>
         <//>`
         }
@@ -63,7 +75,7 @@ export function SecretsPage({ space }) {
       <${Card}>
         <${Pending} resource=${list} />
         <${Table} label="Secrets" columns=${columns} rows=${list.data?.secrets} keys=${['name']}>
-          <${Empty} title="No secrets yet">Set one, then add it to a function's <code>provider.secrets</code>.<//>
+          <${Empty} title="No secrets yet">A function receives the secrets that its <code>provider.secrets</code> names.<//>
         <//>
       <//>
     <//>

@@ -8,37 +8,55 @@ import { Page } from '../../components/Page.js';
 import { Pending } from '../../components/Pending.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
-import { request } from '../../lib/api.js';
+import { access, request, requestOrAsk } from '../../lib/api.js';
+import { changedFields, saveEdit } from '../../lib/edit.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
 import { userName } from '../../lib/user-name.js';
 
 const ROLES = ['member', 'admin'];
-const LAST_ADMIN = 'This page lists no other admin. Without one, managing the cluster needs the admin token.';
 
 /** @param {Api['User']} user */
 const listSpaces = ({ spaces, viewerSpaces = [] }) => [...spaces, ...viewerSpaces.map((space) => `${space} (viewer)`)];
+
+/** @param {Api['User']} user */
+const ownAccountNote = ({ email }) => (email === access.value?.email ? 'This is your own account.' : undefined);
+
+/** @param {Api['User']} user */
+const editor = (user) => html`
+  <${Field} label="Role" name="role" options=${ROLES} defaultValue=${user.role} hint=${ownAccountNote(user)} />
+  <${Field} label="New password" name="password" type="password" autocomplete="new-password"
+    hint="Leave it empty to keep the password. A new one ends the user's sessions and revokes their API keys." />
+`;
 
 /** @param {Route} route */
 export function UsersPage({ space, query }) {
   /** @type {Resource<Api['Users']>} */
   const list = useResource(withQuery('/v1/users', { after: query.after }));
 
-  /** @param {Api['User']} user */
-  const mayBeLastAdmin = (user) =>
-    user.role === 'admin' &&
-    !list.data?.users.some(({ id, role, state }) => id !== user.id && role === 'admin' && state === 'active');
-
-  /** @param {Api['User']} [user] the one to change */
-  const saver = (user) => async (/** @type {Fields} */ fields) => {
-    const body = { ...fields, password: fields.password || undefined };
-    const { email } = await (user
-      ? request('PATCH', `/v1/users/${user.id}?confirm=${mayBeLastAdmin(user)}`, body)
-      : request('POST', '/v1/users', body));
+  /** @param {Fields} fields */
+  async function create(fields) {
+    const { email } = await request('POST', '/v1/users', fields);
     list.reload();
-    return `Saved ${email}.`;
-  };
+    return `Created ${email}.`;
+  }
+
+  /** @type {Submit} */
+  async function edit({ role, password }, _stopped, opened) {
+    await saveEdit(opened, { ...opened.record, role, password: password || undefined }, (merged, unchanged, stored) =>
+      requestOrAsk('PATCH', opened.path, changedFields(merged, stored), unchanged),
+    );
+    list.reload();
+    return `Saved ${opened.record.email}.`;
+  }
+
+  /** @param {Api['User']} user */
+  async function remove({ id, email }) {
+    await requestOrAsk('DELETE', `/v1/users/${id}`);
+    list.reload();
+    return `Removed ${email}.`;
+  }
 
   /** @type {Column<Api['User']>[]} */
   const columns = [
@@ -51,21 +69,15 @@ export function UsersPage({ space, query }) {
       title: 'Actions',
       kind: 'actions',
       cell: (user) => html`
-        ${
-          !user.identity &&
-          html`<${DialogButton} label="Edit" title="Edit ${user.email}" submit="Save" onSubmit=${saver(user)}>
-          <${Field} label="Role" name="role" options=${ROLES} defaultValue=${user.role} hint=${mayBeLastAdmin(user) ? LAST_ADMIN : undefined} />
-          <${Field} label="New password" name="password" type="password" autocomplete="new-password" hint="Leave it empty to keep the password." />
-        <//>`
-        }
-        <${DeleteButton} name=${user.email} target="/v1/users/${user.id}?confirm=true" onDone=${list.reload}>
-          The user's keys, and everything in the user's own space, are deleted as well. ${mayBeLastAdmin(user) && LAST_ADMIN}
+        ${!user.identity && html`<${DialogButton} label="Edit" title="Edit ${user.email}" submit="Save" path="/v1/users/${user.id}" view=${editor} onSubmit=${edit} />`}
+        <${DeleteButton} name=${user.email} target=${() => remove(user)}>
+          The user's keys, and everything in the user's own space, are deleted as well. ${ownAccountNote(user)}
         <//>
       `,
     },
   ];
   const newButton = html`
-    <${DialogButton} label="New user" submit="Create" tone="primary" onSubmit=${saver()}>
+    <${DialogButton} label="New user" submit="Create" tone="primary" onSubmit=${create}>
       <${Field} label="Email" name="email" required />
       <${Field} label="Password" name="password" type="password" autocomplete="new-password" hint="At least 8 characters." required />
       <${Field} label="Role" name="role" options=${ROLES} />

@@ -14,11 +14,21 @@ export const hasEnded = ({ status, workflow }) =>
 export const hasFailed = ({ status }) => status === 'failed' || status === 'expired';
 
 /**
- * Its status, or `waiting` for a workflow that holds no instance.
+ * Its status, or a more exact one: a workflow that holds no instance is `waiting`, a job whose first attempt is not
+ * due is `delayed`, and a cancelled job that still runs is `stopping`.
  * @param {Api['Execution']} execution
  */
-export const executionState = ({ status, workflow }) =>
-  status === 'running' && workflow?.isWaiting ? 'waiting' : status;
+export function executionState({ status, workflow, attemptsMade, notBeforeMs, cancelRequestedAtMs }) {
+  if (status === 'queued' && !attemptsMade && (notBeforeMs ?? 0) > Date.now()) return 'delayed';
+  if (status === 'running' && cancelRequestedAtMs) return 'stopping';
+  return status === 'running' && workflow?.isWaiting ? 'waiting' : status;
+}
+
+/**
+ * The query parameters for a status of the filter.
+ * @param {string} [status]
+ */
+export const statusQuery = (status) => (status === 'delayed' ? { status: 'queued', delayed: 'true' } : { status });
 
 /**
  * Whether it is waiting to be retried after a failed attempt.

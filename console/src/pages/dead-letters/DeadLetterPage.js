@@ -21,7 +21,7 @@ export function DeadLetterPage({ space, id }) {
   const search = useResource(withQuery(path, { id }));
   const letter = search.data?.deadLetters[0];
   const leave = () => location.assign(pageUrl(space, ['dead-letters']));
-  const actions = html`<${DeadLetterActions} count=${search.data?.total} path=${path} filter=${{ ids: [id] }} onDone=${leave} />`;
+  const actions = html`<${DeadLetterActions} count=${search.data?.total} space=${space} filter=${{ ids: [id] }} onDone=${leave} />`;
   const facts = letter && {
     Function: html`<${FunctionLink} ...${letter} />`,
     Event: letter.eventId && html`<a href=${pageUrl(space, ['events', letter.eventId])}>${plain(letter.eventId)}</a>`,

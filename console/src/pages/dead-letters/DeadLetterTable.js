@@ -9,9 +9,9 @@ import { DeadLetterActions } from './DeadLetterActions.js';
 
 /**
  * The newest dead letters, of which the user can select some.
- * @param {{ search: Api['DeadLetterSearch'], path: string, onDone: () => void }} props
+ * @param {{ search: Api['DeadLetterSearch'], space: string, onDone: () => void }} props
  */
-export function DeadLetterTable({ search: { deadLetters, total }, path, onDone }) {
+export function DeadLetterTable({ search: { deadLetters, total }, space, onDone }) {
   const [checked, setChecked] = useState(/** @type {Record<string, boolean>} */ ({}));
   const ids = deadLetters.map(({ id }) => id).filter((id) => checked[id]);
   /** @type {Column<Api['DeadLetter']>[]} */
@@ -36,7 +36,7 @@ export function DeadLetterTable({ search: { deadLetters, total }, path, onDone }
   ];
   const title =
     (total > deadLetters.length ? `The newest ${deadLetters.length} of ` : '') + formatCount(total, 'dead letter');
-  const actions = html`<${DeadLetterActions} which="selected" count=${ids.length} path=${path} filter=${{ ids }} onDone=${onDone} />`;
+  const actions = html`<${DeadLetterActions} which="selected" count=${ids.length} space=${space} filter=${{ ids }} onDone=${onDone} />`;
   return html`
     <${Card} title=${title} actions=${actions}>
       <${Table} label="Dead letters" columns=${columns} rows=${deadLetters} keys=${['id']} step=${25} />

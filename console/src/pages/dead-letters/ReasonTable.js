@@ -4,17 +4,16 @@ import { FunctionLink } from '../../components/FunctionLink.js';
 import { Table } from '../../components/Table.js';
 import { formatCount } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
-import { pageUrl, spacePath } from '../../lib/paths.js';
-import { isAdmin } from '../../lib/session.js';
+import { pageUrl } from '../../lib/paths.js';
 import { DeadLetterActions } from './DeadLetterActions.js';
 
-/** @param {{ reasons: Api['DeadLetterReason'][], untilMs: number, onDone: () => void }} props */
+/** @param {{ reasons: Api['DeadLetterReason'][], untilMs?: number, onDone: () => void }} props */
 export function ReasonTable({ reasons, untilMs, onDone }) {
   /** @param {Api['DeadLetterReason']} reason */
   const filterOf = (reason) => ({ function: reason.functionId, code: reason.code });
   /** @type {Column<Api['DeadLetterReason']>[]} */
   const columns = [
-    { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} withSpace=${isAdmin()} />` },
+    { title: 'Function', cell: (row) => html`<${FunctionLink} ...${row} />` },
     {
       title: 'Reason',
       cell: (row) => html`<a href=${pageUrl(row.space, ['dead-letters'], filterOf(row))}>${row.code}</a>`,
@@ -24,10 +23,9 @@ export function ReasonTable({ reasons, untilMs, onDone }) {
     {
       title: 'Actions',
       kind: 'actions',
-      cell: (row) => html`
-        <${DeadLetterActions} count=${row.count} path=${spacePath(row.space, 'dead-letters')}
-          filter=${{ ...filterOf(row), untilMs }} onDone=${onDone} />
-      `,
+      cell: (row) =>
+        untilMs &&
+        html`<${DeadLetterActions} count=${row.count} space=${row.space} filter=${{ ...filterOf(row), untilMs }} onDone=${onDone} />`,
     },
   ];
   return html`

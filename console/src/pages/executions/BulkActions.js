@@ -1,6 +1,6 @@
 import { Field } from '../../components/Field.js';
 import { request } from '../../lib/api.js';
-import { executionState } from '../../lib/executions.js';
+import { executionState, statusQuery } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { BulkDialog } from './BulkDialog.js';
 import { LatestNotice, ResumeChoices, resumeOptions } from './ResumeChoices.js';
@@ -49,7 +49,7 @@ const ACTIONS = [
     applies: () => true,
     send: (path) => request('DELETE', path),
     view: () => html`
-      <p>Both waiting and running executions are cancelled immediately. They cannot be retried or resumed.</p>
+      <p>The selected executions are cancelled, and cannot be retried or resumed. Work that arrives after this count is kept.</p>
       <${Field} label="Type the number selected to confirm" name="typed" inputmode="numeric" required />
     `,
   },
@@ -60,10 +60,10 @@ const ACTIONS = [
  * @param {{ space: string, filter: Fields, onChanged: () => void }} props
  */
 export function BulkActions({ space, filter, onChanged }) {
-  const { status } = filter;
+  const { status } = statusQuery(filter.status);
   return ACTIONS.filter((action) => (status ? action.statuses.includes(status) : !action.needsStatus)).map(
     (action) => html`
-      <${BulkDialog} key="${action.label}/${filter.function}/${status}" action=${action} space=${space} filter=${filter}
+      <${BulkDialog} key="${action.label}/${filter.function}/${filter.status}" action=${action} space=${space} filter=${filter}
         onChanged=${onChanged} />
     `,
   );

@@ -1,6 +1,7 @@
 import { Bar } from '../../components/Bar.js';
 import { DialogButton } from '../../components/DialogButton.js';
 import { ErrorNotice } from '../../components/ErrorNotice.js';
+import { executionState } from '../../lib/executions.js';
 import { formatCount, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
@@ -25,7 +26,8 @@ import { cancelGroups, countGroupedEvents, findMatching, sendAll } from './bulk.
  * @typedef {object} Selection
  * @property {string[]} [ids] those that are still to be changed
  * @property {number} [events] how many events in groups are cancelled with them
- * @property {AbortSignal} [closed]
+ * @property {number} [delayed] how many of the executions are not due yet
+ * @property {number} [untilMs] the cut-off of the count, if work in groups is cancelled
  * @property {number} [sent] while requests are sent, how many have an answer
  * @property {import('./bulk.js').Tally['refused']} [refused]
  * @property {unknown} [error] why they could not be counted
@@ -34,11 +36,11 @@ import { cancelGroups, countGroupedEvents, findMatching, sendAll } from './bulk.
 const REFUSALS_SHOWN = 5;
 
 /**
- * Counts the matching executions when it opens, and changes exactly those. Closing it stops the requests.
+ * Counts the matching executions when it opens, and changes exactly those.
  * @param {{ action: Action, space: string, filter: Fields, onChanged: () => void }} props
  */
 export function BulkDialog({ action, space, filter, onChanged }) {
-  const [{ ids, events = 0, closed, sent, refused = [], error }, setSelection] = useState(
+  const [{ ids, events = 0, delayed, untilMs, sent, refused = [], error }, setSelection] = useState(
     /** @type {Selection} */ ({}),
   );
   // Events in groups count as queued.
@@ -48,44 +50,57 @@ export function BulkDialog({ action, space, filter, onChanged }) {
   async function count(closed) {
     setSelection({});
     const statuses = filter.status ? [filter.status] : action.statuses;
-    const wanted = { functionId: filter.function, statuses, applies: action.applies };
     try {
-      const ids = await findMatching(space, wanted, closed);
+      const inGroups = cancelsGroups ? await countGroupedEvents(space, filter.function, closed) : undefined;
+      /** @param {Api['Execution']} execution */
+      const applies = (execution) =>
+        action.applies(execution) && execution.acceptedAtMs <= (inGroups?.untilMs ?? Infinity);
+      const found = await findMatching(space, { functionId: filter.function, statuses, applies }, closed);
+      const ids = found.map(({ id }) => id);
       // Oldest first, each cancellation would let the next selected execution start.
       if (action.isCancel) ids.reverse();
-      const events = cancelsGroups ? await countGroupedEvents(space, filter.function, closed) : 0;
-      if (!closed.aborted) setSelection({ ids, events, closed });
+      const delayed = found.filter((execution) => executionState(execution) === 'delayed').length;
+      if (!closed.aborted) setSelection({ ids, delayed, ...inGroups });
     } catch (error) {
       if (!closed.aborted) setSelection({ error });
     }
   }
 
-  /** @param {Fields} fields */
-  async function change(fields) {
-    if (!ids || !closed) throw new Error('The executions are still being counted. Nothing was changed.');
+  /** @type {Submit} */
+  async function change(fields, stopped) {
+    if (!ids) throw new Error('The executions have not been counted yet. Nothing was changed.');
+    if (ids.length + events === 0) throw new Error(`No ${action.noun} is selected. Nothing was changed.`);
     if (action.isCancel && fields.typed.replace(/[,\s]/g, '') !== String(ids.length + events))
       throw new Error(`The number does not match ${formatCount(ids.length + events)}. Nothing was cancelled.`);
     /** @param {Selection} next */
-    const show = (next) => closed.aborted || setSelection({ ids, closed, ...next });
+    const show = (next) => setSelection({ ids, untilMs, ...next });
     let moving = 0;
-    show({ sent: 0, events });
+    let stopping = 0;
     const selection = { function: filter.function || undefined, keepRunning: Boolean(filter.status) };
-    const inGroups = cancelsGroups ? await cancelGroups(space, selection, closed) : undefined;
+    const inGroups = untilMs ? await cancelGroups(space, { ...selection, untilMs }, stopped) : undefined;
     /** @param {string} id */
     async function send(id) {
-      if (inGroups?.executions.has(id)) return;
-      const { workflow } = await action.send(spacePath(space, 'executions', id), fields);
+      const { workflow, status } = await action.send(spacePath(space, 'executions', id), fields);
       if (workflow?.isMoving) moving++;
+      if (action.isCancel && status === 'running') stopping++;
     }
-    const tally = await sendAll(ids, send, closed, (sent) => show({ sent }));
+    const others = ids.filter((id) => !inGroups?.executions.has(id));
+    const tally = await sendAll(others, send, stopped, (sent) => show({ sent: ids.length - others.length + sent }));
     onChanged();
-    const trials = moving ? ` Waiting for a compatibility check with the latest code: ${formatCount(moving)}.` : '';
-    const others = inGroups?.events ? ` ${formatCount(inGroups.events, 'event')} cancelled.` : '';
-    const summary = `${formatCount(tally.done.size - moving)} of ${formatCount(ids.length, action.noun)} ${action.done}.${others}${trials}`;
-    if (closed.aborted || tally.done.size === ids.length) return summary;
+    const changed = tally.done.size - moving + (inGroups?.executions.size ?? 0);
+    const summary = [
+      `${formatCount(changed)} of ${formatCount(ids.length, action.noun)} ${action.done}.`,
+      (events || inGroups?.events) && `${formatCount(inGroups?.events ?? 0)} of ${formatCount(events, 'event')} cancelled.`,
+      stopping && `Still stopping: ${formatCount(stopping)}.`,
+      moving && `Waiting for a compatibility check with the latest code: ${formatCount(moving)}.`,
+    ]
+      .filter(Boolean)
+      .join(' ');
+    if (stopped.aborted) return `Stopped. ${summary}`;
+    if (tally.done.size === others.length) return summary;
     // A cancellation is refused only after the end.
     if (action.isCancel && !tally.error) return `${summary} The others had already finished.`;
-    show({ ids: ids.filter((id) => !tally.done.has(id)), refused: tally.refused });
+    show({ ids: others.filter((id) => !tally.done.has(id)), refused: tally.refused });
     throw new Error(`${summary} ${tally.error?.message ?? `${formatCount(tally.refused.length)} rejected.`}`);
   }
 
@@ -94,18 +109,18 @@ export function BulkDialog({ action, space, filter, onChanged }) {
     ? ` and ${formatCount(events, 'event')} in groups, ${formatCount((ids?.length ?? 0) + events)} in total,`
     : '';
   const selected = ids
-    ? `${formatCount(ids.length, action.noun)}${andEvents} of ${scope} selected.`
+    ? `${formatCount(ids.length, action.noun)}${andEvents} of ${scope} selected.${delayed ? ` Delayed jobs among them: ${formatCount(delayed)}.` : ''}`
     : !error && 'Counting…';
   const progress =
     ids &&
     sent !== undefined &&
-    html`<${Bar} share=${sent / (ids.length || 1)} /><p>${formatCount(sent)} done. Closing this dialog stops the rest.</p>`;
+    html`<${Bar} share=${sent / (ids.length || 1)} /><p>${formatCount(sent)} done.</p>`;
   const refusals = refused
     .slice(0, REFUSALS_SHOWN)
     .map(({ id, message }) => html`<p key=${id}><${ExecutionLink} space=${space} id=${id} />: ${plain(message)}</p>`);
   const tone = action.isCancel ? 'danger' : undefined;
   return html`
-    <${DialogButton} label=${action.label} tone=${tone} onOpen=${count} onSubmit=${change}>
+    <${DialogButton} label=${action.label} tone=${tone} waiting="Your browser sends the requests, so keep this page open." onOpen=${count} onSubmit=${change}>
       <p role="status"><strong>${selected}</strong></p>
       <${ErrorNotice} error=${error} />
       <${action.view} />

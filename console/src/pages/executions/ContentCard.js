@@ -1,6 +1,9 @@
+import { ActionButton } from '../../components/ActionButton.js';
 import { Card } from '../../components/Card.js';
 import { Payload } from '../../components/Payload.js';
-import { formatCount, formatJson, plain } from '../../lib/format.js';
+import { sendChecked } from '../../lib/api.js';
+import { downloadText } from '../../lib/download.js';
+import { excerpt, formatCount, formatJson, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { useMemo } from '../../vendor/hooks.js';
 
@@ -12,7 +15,7 @@ const INDENTED_BYTES_MAX = 16_384;
  * @param {{ title: string, content: Partial<Api['ExecutionResult']> & { bytes: number } }} props
  */
 export function ContentCard({ title, content }) {
-  const { status, contentType, bytes, encoding, truncated, value } = content;
+  const { status, contentType, bytes, encoding, truncated, value, url } = content;
   const text = useMemo(() => formatValue(value, bytes), [value, bytes]);
   const notes = [
     status && `Status ${status}`,
@@ -21,10 +24,18 @@ export function ContentCard({ title, content }) {
     encoding && `shown as ${encoding}`,
     truncated && 'truncated',
   ];
+
+  async function download() {
+    const response = await sendChecked(url ?? '');
+    downloadText(title.toLowerCase(), await response.blob());
+    return `Downloaded ${formatCount(bytes, 'byte')}.`;
+  }
+
+  const whole = url && html`<${ActionButton} label="Download all" isQuery action=${download} />`;
   return html`
-    <${Card} title=${title}>
+    <${Card} title=${title} actions=${whole}>
       <p class="muted">${plain(notes.filter(Boolean).join(' · '))}</p>
-      ${text && html`<${Payload} text=${text} />`}
+      ${text && (url ? html`<pre>${excerpt(text, 4000)}</pre>` : html`<${Payload} text=${text} />`)}
     <//>
   `;
 }

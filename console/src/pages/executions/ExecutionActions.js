@@ -14,8 +14,9 @@ export function ExecutionActions({ execution, onChanged }) {
   const path = spacePath(space, 'executions', id);
 
   async function cancel() {
-    await request('DELETE', path);
+    const { status } = await request('DELETE', path);
     onChanged();
+    if (status === 'running') return 'The execution is stopping.';
     return workflow ? 'Stopped the workflow.' : 'Cancelled the execution.';
   }
 
@@ -70,7 +71,7 @@ export function ExecutionActions({ execution, onChanged }) {
     return html`
       ${isInBackoff(execution) && wake}
       <${DialogButton} key="cancel" label="Cancel execution" tone="danger" onSubmit=${cancel}>
-        <p>The execution is cancelled immediately and cannot be retried.</p>
+        <p>The execution is cancelled, and cannot be retried. If it is running, its handler is stopped.</p>
       <//>
     `;
   }

@@ -8,6 +8,7 @@ import { Payload } from '../../components/Payload.js';
 import { Pending } from '../../components/Pending.js';
 import { Time } from '../../components/Time.js';
 import { executionState, hasEnded, hasFailed, isInBackoff, lastError } from '../../lib/executions.js';
+import { formatJson } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { spacePath } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -63,6 +64,8 @@ function Details({ execution, after }) {
     : html`<${Logs} space=${space} path=${spacePath(space, 'functions', functionId)} invocation=${id} />`;
   return html`
     <${Card}><${Facts} facts=${facts} /><//>
+    ${execution.status === 'queued' && html`<${PauseNotice} space=${space} functionId=${functionId} />`}
+    ${execution.progressAtMs && html`<${Progress} execution=${execution} />`}
     ${isPayloadMissing && html`<p class="notice warn">The payload is not stored. You can retry the execution if the queue still has it.</p>`}
     ${workflow?.detailsRemoved && html`<p class="notice warn">The payload, the operations and any large result were deleted to free up storage.</p>`}
     ${payload && html`<${ContentCard} title="Payload" content=${payload} />`}
@@ -70,5 +73,22 @@ function Details({ execution, after }) {
     ${!result && error?.answer && html`<${Card} title="Last response"><${Payload} text=${error.answer} /><//>`}
     ${workflow && !workflow.detailsRemoved && html`<${Timeline} execution=${execution} after=${after} />`}
     ${!workflow && html`<${AttemptTable} execution=${execution} />${logs}`}
+  `;
+}
+
+/** @param {{ space: string, functionId: string }} props */
+function PauseNotice({ space, functionId }) {
+  /** @type {Resource<Api['Function']>} */
+  const { data: record } = useResource(spacePath(space, 'functions', functionId), INTERVAL_MS);
+  return record?.pausedAtMs && html`<p class="notice warn">This execution waits, because its function is paused.</p>`;
+}
+
+/** @param {{ execution: Api['ExecutionDetail'] }} props */
+function Progress({ execution: { progress, progressAtMs } }) {
+  return html`
+    <${Card} title="Progress">
+      <p class="muted">Reported at <${Time} at=${progressAtMs} /></p>
+      <${Payload} text=${formatJson(progress ?? null)} />
+    <//>
   `;
 }

@@ -8,7 +8,7 @@ import { Pager } from '../../components/Pager.js';
 import { Pending } from '../../components/Pending.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
-import { executionState, lastError } from '../../lib/executions.js';
+import { executionState, lastError, statusQuery } from '../../lib/executions.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
@@ -17,8 +17,7 @@ import { ExecutionLink } from './ExecutionLink.js';
 
 const PAGE_LEN = 50;
 
-/** @type {Api['Execution']['status'][]} */
-const STATUSES = ['accepted', 'queued', 'running', 'succeeded', 'failed', 'cancelled', 'expired'];
+const STATUSES = ['accepted', 'queued', 'delayed', 'running', 'succeeded', 'failed', 'cancelled', 'expired'];
 
 /** @type {Column<Api['Execution']>[]} */
 const COLUMNS = [
@@ -30,7 +29,9 @@ const COLUMNS = [
     title: 'Status',
     cell: (row) => {
       const mark = row.workflow ? 'workflow' : row.retriedAs && 'retried';
-      return html`<span><${Badge} state=${executionState(row)} /> ${mark && html`<${Badge} state=${mark} />`}</span>`;
+      const state = executionState(row);
+      const due = state === 'delayed' && html`<small>until <${Time} at=${row.notBeforeMs} /></small>`;
+      return html`<span><${Badge} state=${state} /> ${mark && html`<${Badge} state=${mark} />`} ${due}</span>`;
     },
   },
   { title: 'Error', cell: (row) => lastError(row)?.code ?? '–' },
@@ -41,9 +42,10 @@ const COLUMNS = [
 /** @param {Route} route */
 export function ExecutionsPage({ space, query }) {
   const { after } = query;
-  const filter = { function: query.function, status: query.status, search: query.search };
+  const filter = { function: query.function, status: query.status, search: query.search?.trim() };
+  const wanted = { ...filter, ...statusQuery(filter.status), after, limit: PAGE_LEN };
   /** @type {Resource<Api['Executions']>} */
-  const list = useResource(withQuery(spacePath(space, 'executions'), { ...filter, after, limit: PAGE_LEN }));
+  const list = useResource(withQuery(spacePath(space, 'executions'), wanted));
   const next = list.data?.next;
   // A request searches a limited number of records, so an empty page may not be the last.
   const empty = next

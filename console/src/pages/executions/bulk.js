@@ -1,6 +1,7 @@
 // Finds the executions that match a filter, and sends a request for each.
 
 import { ApiError, request } from '../../lib/api.js';
+import { statusQuery } from '../../lib/executions.js';
 import { spacePath, withQuery } from '../../lib/paths.js';
 import { readBody } from '../../lib/resource.js';
 
@@ -12,50 +13,53 @@ const PAGE_LEN = 1000;
 const AT_ONCE = 4;
 
 /**
- * The IDs of all matching executions, oldest first, each once.
+ * All matching executions, oldest first, each once.
  * @param {string} space
  * @param {{ functionId?: string, statuses: string[], applies: (execution: Api['Execution']) => boolean }} filter
  * @param {AbortSignal} signal
  */
 export async function findMatching(space, { functionId, statuses, applies }, signal) {
-  /** @type {Set<string>} */
-  const ids = new Set();
+  /** @type {Map<string, Api['Execution']>} */
+  const found = new Map();
   for (const status of statuses) {
-    const query = { function: functionId, status, limit: PAGE_LEN };
+    const query = { function: functionId, ...statusQuery(status), limit: PAGE_LEN };
     let after = '';
     do {
       /** @type {Api['Executions']} */
       const page = await readBody(withQuery(spacePath(space, 'executions'), { ...query, after }), signal);
-      for (const { id } of page.executions.filter(applies)) ids.add(id);
+      for (const execution of page.executions.filter(applies)) found.set(execution.id, execution);
       after = page.next ?? '';
     } while (after);
   }
-  return [...ids].sort();
+  return [...found.values()].sort((left, right) => (left.id < right.id ? -1 : 1));
 }
 
 /**
- * Counts the events in the groups of a space, or of one function.
+ * Counts the events in the groups of a space, or of one function. `untilMs` is the node's time at which the count
+ * began. Later work is neither counted nor cancelled.
  * @param {string} space
  * @param {string | undefined} functionId
  * @param {AbortSignal} signal
  */
 export async function countGroupedEvents(space, functionId, signal) {
   const query = { function: functionId, limit: PAGE_LEN };
-  let count = 0;
+  let events = 0;
+  let untilMs = 0;
   let after = '';
   do {
     /** @type {Api['GroupedEvents']} */
     const page = await readBody(withQuery(spacePath(space, 'groups', 'events'), { ...query, after }), signal);
-    count += page.events.length;
+    untilMs ||= page.atMs ?? 0;
+    events += page.events.filter(({ acceptedAtMs }) => acceptedAtMs <= untilMs).length;
     after = page.next ?? '';
   } while (after);
-  return count;
+  return { events, untilMs };
 }
 
 /**
  * Has the node cancel the work in groups, which keeps their next members from starting.
  * @param {string} space
- * @param {{ function?: string, keepRunning: boolean }} selection
+ * @param {{ function?: string, keepRunning: boolean, untilMs: number }} selection
  * @param {AbortSignal} signal
  */
 export async function cancelGroups(space, selection, signal) {

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use support::clock::now_ms;
 
 use crate::api::{
-    Activity, FunctionActivity, HistoryRange, MissingNode, NodeActivity, Placement, QueueDepth,
-    ResourceUsage,
+    Activity, FunctionActivity, FunctionLimits, HistoryRange, MissingNode, NodeActivity, Placement,
+    QueueDepth, ResourceUsage,
 };
 use crate::history::{Counts, round};
 use crate::requests::NodeResponses;
@@ -64,6 +64,9 @@ impl Monitor {
         for (key, mut placement) in self.placements() {
             placement.usage = usage.get(&key).copied();
             functions.entry(key).or_default().placement = placement;
+        }
+        for (key, status) in self.control.view.pools_with_waiting_calls() {
+            functions.entry(key).or_default().waiting_calls += status.waiting_calls;
         }
         let sampled = self.sampled.lock();
         for (key, series) in &sampled.history.functions {

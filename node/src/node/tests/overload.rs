@@ -174,6 +174,51 @@ async fn run_batch(cluster: &Cluster, function: &str, len: usize) -> Duration {
     begun.elapsed()
 }
 
+#[tokio::test(start_paused = true)]
+async fn lasting_overload_is_reported_by_another_node_although_no_call_fails() {
+    let mut cluster = Cluster::start().await;
+    register_on_first_node(&cluster, "slow", json!({})).await;
+    let client = cluster.client(1);
+    let read = async |path: &str| {
+        let path = format!("spaces/default/{path}");
+        client.admin(Method::GET, &path, None).await.unwrap()
+    };
+    let end = Instant::now() + Duration::from_secs(150);
+    let patient_client = async || {
+        while Instant::now() < end {
+            call(&cluster, 0, "slow", 2_000).await.unwrap();
+        }
+    };
+    let operator = async {
+        sleep(Duration::from_secs(61)).await;
+        assert_eq!(read("findings").await["findings"], json!([]));
+        let activity = read("activity").await;
+        assert_eq!(activity["functions"][0]["limits"]["instancesMax"], 1);
+        let scaling = read("functions/slow/scaling").await;
+        for waiting in [
+            &activity["functions"][0]["waitingCalls"],
+            &scaling["nodes"][0]["waiting"],
+        ] {
+            assert!(
+                matches!(waiting.as_u64(), Some(2..=3)),
+                "{activity} {scaling}"
+            );
+        }
+        sleep(Duration::from_secs(75)).await;
+        let report = read("findings").await;
+        assert_eq!(report["findings"][0]["check"], "resources", "{report}");
+        assert!(report.to_string().contains("scaling.max is 1"), "{report}");
+    };
+    tokio::join!(
+        join_all((0..4).map(|_| patient_client())),
+        Box::pin(operator)
+    );
+
+    sleep(Duration::from_secs(130)).await;
+    assert_eq!(read("findings").await["findings"], json!([]));
+    cluster.stop().await;
+}
+
 async fn three_nodes() -> Box<Cluster> {
     let mut cluster = Cluster::start().await;
     cluster.start_node(2).await;

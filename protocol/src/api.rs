@@ -375,6 +375,13 @@ pub struct ExecutionDetail {
     /// retried. Always present for a workflow, unless the payload is large.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<crate::destination::Content>,
+    /// The last value that the job has reported as its progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<serde_json::Value>)]
+    pub progress: Option<Box<RawValue>>,
+    /// When the job reported that value.
+    #[serde(rename = "progressAtMs", skip_serializing_if = "Option::is_none")]
+    pub progress_at_ms: Option<u64>,
     /// The config API path that returns the execution's logs.
     pub logs: String,
 }

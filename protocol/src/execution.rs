@@ -54,6 +54,10 @@ pub struct Execution {
     /// The earliest start time. Absent if the execution may start immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before_ms: Option<u64>,
+    /// When the cancellation of a running job was requested. Its status stays `running` until its run has ended, and can then
+    /// only become `cancelled`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cancel_requested_at_ms: Option<u64>,
     /// When the execution finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
@@ -172,6 +176,11 @@ pub struct Trouble {
 }
 
 impl Execution {
+    /// Whether the job was cancelled, but its run has not ended yet.
+    pub fn is_cancelling(&self) -> bool {
+        self.cancel_requested_at_ms.is_some() && !self.status.is_end()
+    }
+
     /// Whether the execution is still waiting for its earliest start time.
     pub fn is_delayed(&self, now_ms: u64) -> bool {
         !self.status.is_end() && self.attempts_made == 0 && self.not_before_ms > Some(now_ms)

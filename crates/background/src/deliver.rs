@@ -595,6 +595,10 @@ impl StartGate for EventGate<'_> {
         Some(self.attempt.leased.attempts + 1)
     }
 
+    fn awaits_end(&self) -> bool {
+        true
+    }
+
     fn may_repeat(&self) -> bool {
         self.attempt.allows_retries()
     }

@@ -20,6 +20,7 @@ use protocol::execution::Status;
 use protocol::{Component, Effect, ErrorCode, Execution, ExecutionId, Failure, Space, api};
 use queue::{DeliveryId, Queue};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use store::retry::{ContentionError, OUTAGE_BACKOFF};
 use store::{
     Entry, Error as StoreError, GroupCommit, GroupRead, Precondition, Revision, Store, Transaction,
@@ -52,6 +53,7 @@ mod list;
 mod maintenance;
 mod notification;
 mod payloads;
+mod progress;
 mod recent;
 mod rejoin;
 mod retry;
@@ -71,6 +73,7 @@ pub use context::JobContext;
 pub use list::Filter;
 pub use maintenance::{Capacity, Usage};
 pub use notification::{CompletionNotifier, PendingNotification};
+pub use progress::ProgressReport;
 pub use retry::retry;
 pub use run::{BeginOutcome, EndOutcome, Run, Success};
 pub(crate) use submit::QueuedInvocation;
@@ -171,6 +174,9 @@ struct Record {
     /// The size of the stored result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     result_bytes: Option<usize>,
+    /// The last progress that any attempt has reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    progress: Option<Box<progress::StoredProgress>>,
     /// Whether the record was read from `delayed/`. The first update moves it to `executions/`.
     #[serde(skip)]
     is_delayed: bool,
@@ -330,17 +336,43 @@ impl Executions {
         space: &Space,
         id: ExecutionId,
     ) -> Result<(Execution, Option<api::ExecutionResult>), Error> {
+        let detail = self.detail(space, id).await?;
+        Ok((detail.execution, detail.result))
+    }
+
+    /// Describes an execution for the API, without its payload.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] or [`Error::Store`].
+    pub async fn detail(
+        &self,
+        space: &Space,
+        id: ExecutionId,
+    ) -> Result<api::ExecutionDetail, Error> {
         let record = match self.reads.get(&execution_key(space, id)).await? {
             Some(entry) => Some(parse(&entry)?),
             None => self.read(space, id).await?.map(|stored| stored.record),
         };
-        let execution = record.ok_or_else(|| not_found(space, id))?.execution;
-        if !matches!(execution.status, Status::Succeeded | Status::Failed) {
-            return Ok((execution, None));
+        let Record {
+            execution,
+            progress,
+            ..
+        } = record.ok_or_else(|| not_found(space, id))?;
+        let mut result = None;
+        if matches!(execution.status, Status::Succeeded | Status::Failed) {
+            let stored = self.reads.get(&result_key(space, id)).await?;
+            result = stored.and_then(|entry| entry.decode().ok());
         }
-        let result = self.reads.get(&result_key(space, id)).await?;
-        let result = result.and_then(|entry| entry.decode().ok());
-        Ok((execution, result))
+        let function_id = &execution.function_id;
+        let logs = format!("/v1/spaces/{space}/functions/{function_id}/logs?invocation={id}");
+        Ok(api::ExecutionDetail {
+            execution,
+            result,
+            payload: None,
+            progress_at_ms: progress.as_ref().map(|progress| progress.at_ms),
+            progress: progress.and_then(|progress| RawValue::from_string(progress.json).ok()),
+            logs,
+        })
     }
 
     async fn read(
@@ -516,11 +548,14 @@ impl Record {
 }
 
 impl LocalRuns {
-    fn cancel(&self, id: ExecutionId) {
-        let runs = self.runs.values();
-        for (_, token) in runs.filter(|(running, _)| *running == id) {
+    /// Returns whether this node holds a delivery of the execution.
+    fn cancel(&self, id: ExecutionId) -> bool {
+        let mut is_here = false;
+        for (_, token) in self.runs.values().filter(|(running, _)| *running == id) {
             token.cancel();
+            is_here = true;
         }
+        is_here
     }
 }
 
@@ -532,8 +567,13 @@ fn parse(entry: &Entry) -> Result<Record, StoreError> {
     })
 }
 
+/// Finishes an execution. Once its cancellation was requested, it cannot get another status.
 fn end(execution: &mut Execution, status: Status, now: u64) {
-    execution.status = status;
+    execution.status = if execution.is_cancelling() {
+        Status::Cancelled
+    } else {
+        status
+    };
     execution.ended_at_ms = Some(now);
     if let Some(last) = execution.attempts.last_mut() {
         last.ended_at_ms.get_or_insert(now);

@@ -12,7 +12,9 @@ use boxed_async::boxed_async;
 use catalog::quotas::QuotaPermit;
 use catalog::{Quotas, Registry};
 use protocol::invocation::{Body, Outcome};
-use protocol::{Component, Effect, ErrorCode, Failure, Function, Phases, Reason, Reply};
+use protocol::{
+    Component, Effect, ErrorCode, Failure, Function, InvocationId, Phases, Reason, Reply,
+};
 use queue::LeasedDelivery;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -78,6 +80,14 @@ pub trait Node: Send + Sync + fmt::Debug + 'static {
         self.invoke(request).await
     }
 
+    /// Stops a job's run if it is on an instance of this node. [`Node::invoke_job`] returns once the run has ended.
+    fn stop_job(&self, _id: &InvocationId) {}
+
+    /// Whether the node with this name is alive, and will learn when a run that [`Node::stop_job`] stops has ended.
+    fn reports_stopped_jobs(&self, _node: &str) -> bool {
+        false
+    }
+
     /// Returns the log of recent results, or `None` if the node keeps none.
     fn results(&self) -> Option<&ResultLog> {
         None
@@ -141,6 +151,14 @@ impl Node for Control {
             None => {}
         }
         outcome
+    }
+
+    fn stop_job(&self, id: &InvocationId) {
+        self.invoker.stop_job(id);
+    }
+
+    fn reports_stopped_jobs(&self, node: &str) -> bool {
+        self.invoker.reports_stopped_jobs(node)
     }
 
     fn results(&self) -> Option<&ResultLog> {

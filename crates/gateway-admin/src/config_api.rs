@@ -41,6 +41,7 @@ pub(crate) mod drain;
 mod etag;
 mod event_steps;
 mod event_types;
+mod execution_progress;
 mod execution_results;
 mod execution_search;
 pub(crate) mod executions;
@@ -190,6 +191,7 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(executions::list))
         .routes(routes!(executions::read, executions::cancel))
         .routes(routes!(execution_results::read_many))
+        .routes(routes!(execution_progress::report))
         .routes(routes!(executions::retry))
         .routes(routes!(executions::delete))
         .routes(routes!(groups::list_events))

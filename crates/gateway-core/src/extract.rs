@@ -3,9 +3,17 @@
 use axum::extract::FromRequestParts;
 use axum::extract::rejection::PathRejection;
 use http::request::Parts;
+use protocol::{FunctionId, Space};
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
+
+/// The function whose instance has sent a request about executions. It is in the request's extensions.
+#[derive(Debug, Clone)]
+pub struct CallingFunction {
+    pub space: Space,
+    pub function_id: FunctionId,
+}
 
 /// The decoded parameters of the path.
 #[derive(Debug)]

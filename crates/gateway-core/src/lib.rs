@@ -45,7 +45,7 @@ pub mod warnings;
 pub use answer_body::{AnswerBody, Endless, ReadDeadline};
 pub use audit::AuditNote;
 pub use error::{AwsKind, Error, ErrorFormat, OtherService};
-pub use extract::{PathParams, Query};
+pub use extract::{CallingFunction, PathParams, Query};
 pub use in_flight::{CallBudgets, InFlight, Requester};
 pub use machines::Machines;
 pub use node::Node;

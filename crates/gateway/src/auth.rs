@@ -24,7 +24,7 @@ use catalog::quotas::QuotaPermit;
 use config::settings::Secret;
 use gateway_core::invoke::{self, CallerIdentity, batch};
 use gateway_core::shares::{ShareOwner, SharePermit};
-use gateway_core::{AnswerBody, Error, GatewayState, Requester, body, headers};
+use gateway_core::{AnswerBody, CallingFunction, Error, GatewayState, Requester, body, headers};
 use gateway_ingress::{DomainLookup, JwtRoute, Target, UrlCall, UrlLookup, plain_url};
 use gateway_lambda::{self, DurableOperation, LambdaCaller};
 use http::request::Parts;
@@ -319,6 +319,12 @@ impl Guard {
     ) -> Result<Destination, Error> {
         let instance = instances::identify(callers, &parts.headers, from).await?;
         let space = instance.space.clone();
+        if instances::space_of_executions(parts.uri.path()).is_some() {
+            parts.extensions.insert(CallingFunction {
+                space: space.clone(),
+                function_id: instance.function_id.clone(),
+            });
+        }
         let chain = instance.into_chain(&self.shared.node.registry());
         let is_confined = self.shared.requires_token;
         if let Some(named) = instances::space_of_executions(parts.uri.path())

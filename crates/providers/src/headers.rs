@@ -261,6 +261,7 @@ mod tests {
         chain.job = Some(JobAttempt {
             number: 2,
             group: Some("é".to_owned()),
+            progress: Some("{\n}".to_owned()),
         });
         for (content_type, parent, state) in [
             ("application/json", None, None),

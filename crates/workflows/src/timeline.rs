@@ -78,6 +78,7 @@ impl Head {
                 .collect(),
             retry_of: None,
             retried_as: None,
+            cancel_requested_at_ms: None,
             idempotency_key: None,
             workflow: Some(Workflow {
                 name: self.name(),

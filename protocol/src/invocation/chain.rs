@@ -153,6 +153,7 @@ mod tests {
         chain.job = Some(JobAttempt {
             number: 3,
             group: Some("é".to_owned()),
+            progress: Some("12".to_owned()),
         });
         let sent = rmp_serde::to_vec_named(&chain).unwrap();
         assert_eq!(rmp_serde::from_slice::<Chain>(&sent).unwrap(), chain);

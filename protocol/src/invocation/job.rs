@@ -1,5 +1,7 @@
 //! What a function is told about the job that it runs.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
@@ -14,15 +16,22 @@ pub struct JobAttempt {
     /// The name of the job's group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
+    /// The last progress that an earlier attempt reported, as JSON.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<String>,
 }
 
 impl JobAttempt {
-    /// The headers for the function. The group name is percent-encoded, so each value is visible ASCII.
+    /// The headers for the function. Each value is visible ASCII. The progress is in base64, because percent-encoding could
+    /// make it longer than the 8 KiB that common servers allow for a header.
     pub fn headers(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
         let group = self.group.as_deref();
         let group = group.map(|name| utf8_percent_encode(name, ESCAPED).to_string());
+        let progress = self.progress.as_deref();
+        let progress = progress.map(|json| STANDARD.encode(json));
         std::iter::once(("x-hearth-attempt", self.number.to_string()))
             .chain(group.map(|value| ("x-hearth-group", value)))
+            .chain(progress.map(|value| ("x-hearth-progress", value)))
     }
 }
 
@@ -40,6 +49,7 @@ mod tests {
             let job = JobAttempt {
                 number: 2,
                 group: Some(name.to_owned()),
+                progress: None,
             };
             let expected = [("x-hearth-attempt", "2"), ("x-hearth-group", expected)];
             let expected = expected.map(|(name, value)| (name, value.to_owned()));

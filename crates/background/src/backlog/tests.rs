@@ -521,7 +521,14 @@ async fn retry_on_another_node_ends_one_backoff_and_keeps_the_order() {
     });
     let expected = [(first, 1), (first, 2), (first, 3), (second, 1)].map(|(id, number)| {
         let group = Some("é".to_owned());
-        (id.invocation_id(), JobAttempt { number, group })
+        (
+            id.invocation_id(),
+            JobAttempt {
+                number,
+                group,
+                progress: None,
+            },
+        )
     });
     assert_eq!(seen.collect::<Vec<_>>(), expected);
 }

@@ -1,5 +1,6 @@
 //! Runs queued executions.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,8 +8,9 @@ use actors::calls::Trigger;
 use actors::invoker::{CompletedInvocation, FailedInvocation, Request, StartGate};
 use boxed_async::boxed_async;
 use protocol::execution::Status;
+use protocol::function::Contract;
 use protocol::{
-    Component, Effect, ErrorCode, ExecutionId, Failure, Function, Qualifier, Reply, api,
+    Component, Effect, ErrorCode, ExecutionId, Failure, Function, Qualifier, Reply, Space, api,
 };
 use queue::delivery::{attempts_exhausted, is_capacity_rejection};
 use queue::{Attempt, Completion, Delivery, Outcome};
@@ -56,6 +58,14 @@ impl StartGate for RunGate<'_> {
 
     fn attempt_number(&self) -> Option<u32> {
         Some(self.run.attempt()?.number)
+    }
+
+    fn awaits_end(&self) -> bool {
+        true
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.run.is_cancelled()
     }
 
     fn may_repeat(&self) -> bool {
@@ -135,13 +145,24 @@ pub(super) async fn run(
             tokio::join!(node.invoke_job(request, &gate), executions.read_ahead(&run));
         outcome
     };
+    // Dropping the call kills a `stdio` run, and is all that this node can do about a remote one.
+    let has_instances = matches!(function.contract(), Some(Contract::Http | Contract::Lambda));
+    let abandoned = async {
+        run.cancelled().await;
+        let has_started = run.attempts_used().is_some();
+        if has_started && has_instances && node.reports_stopped_jobs(executions.node_name()) {
+            // The call returns once the run has ended.
+            pending::<()>().await;
+        }
+    };
     let outcome = tokio::select! {
         biased;
-        () = run.cancelled() => {
-            tracing::info!(execution = %id, space = %delivery.space, function = %delivery.function_id, "a running execution was cancelled");
-            return Ok(Completion::Void);
-        }
-        outcome = call => outcome,
+        () = abandoned => None,
+        outcome = call => Some(outcome),
+    };
+    let Some(outcome) = outcome.filter(|outcome| !is_cancelled(&run, outcome)) else {
+        tracing::info!(execution = %id, space = %delivery.space, function = %delivery.function_id, "a running execution was cancelled");
+        return Box::pin(finish_cancel(emitter, &delivery.space, id, &submitted)).await;
     };
     if let (Some(memory), Ok(completed)) = (memory, &outcome) {
         memory.record_result(delivery, completed.reply.body.expect_whole().len());
@@ -150,6 +171,27 @@ pub(super) async fn run(
         Ok(completed) => succeed(emitter, &gate, &submitted, completed).await,
         Err(failed) => fail(&gate, *failed).await,
     }
+}
+
+/// Whether a run was cancelled. The node with its instance may have learned that before this one.
+fn is_cancelled(run: &Run, outcome: &Result<CompletedInvocation, Box<FailedInvocation>>) -> bool {
+    let failed = outcome.as_ref().err();
+    run.is_cancelled() || failed.is_some_and(|failed| failed.failure.code == ErrorCode::Cancelled)
+}
+
+/// Records that a cancelled run has ended, and sends the notification.
+async fn finish_cancel(
+    emitter: &Emitter,
+    space: &Space,
+    id: ExecutionId,
+    submitted: &QueuedInvocation,
+) -> Result<Completion, Failure> {
+    let finished = emitter.executions().finish_cancel(space, id).await;
+    let notification = finished.map_err(|error| record_failure(&error, Effect::Refused))?;
+    if let Some(notification) = notification {
+        notify(emitter, notification, submitted, None).await?;
+    }
+    Ok(Completion::Void)
 }
 
 /// Drops a delivery that has nothing to run, unless it holds the only copy of a failed job's payload.

@@ -443,6 +443,7 @@ impl Executions {
                 told: Vec::new(),
                 retry_of: new.retry_of,
                 retried_as: None,
+                cancel_requested_at_ms: None,
                 idempotency_key: None,
                 workflow: None,
             },
@@ -458,6 +459,7 @@ impl Executions {
             attempts_before_turn: None,
             input: None,
             result_bytes: None,
+            progress: None,
             is_delayed: false,
             stored: Bytes::new(),
         };

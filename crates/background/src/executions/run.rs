@@ -100,6 +100,10 @@ impl Run {
             .get_or_init(|| (record.execution.attempts_made, record.attempts_used));
     }
 
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.cancelled.is_cancelled()
+    }
+
     /// Waits until the execution is cancelled.
     pub async fn cancelled(&self) {
         self.cancelled.cancelled().await;
@@ -142,7 +146,11 @@ impl Executions {
             record.is_open_for(fencing_token) && record.attempts_used() < attempts_max
         };
         let unstarted_since = self.running.lock().unstarted.get(&id).copied();
-        let if_startable = |record: &Record| may_start(record).then(|| record.prepared());
+        // A running attempt may have reported progress through another node, or been cancelled.
+        let if_startable = |record: &Record| {
+            let is_running = record.execution.status == Status::Running;
+            (may_start(record) && !is_running).then(|| record.prepared())
+        };
         if unstarted_since.is_none()
             && let Some(Some(prepared)) = self.recent.inspect(id, if_startable).await
         {
@@ -159,6 +167,12 @@ impl Executions {
             tracing::info!(execution = %id, %space, "delivery skipped: its execution was not accepted, or its record has expired");
             return Ok(BeginOutcome::Obsolete);
         };
+        if record.execution.is_cancelling() && record.is_open_for(fencing_token) {
+            let notification = Box::pin(self.finish_cancel(space, id)).await?;
+            return Ok(notification.map_or(BeginOutcome::Obsolete, |pending| {
+                BeginOutcome::Ended(Box::new(pending))
+            }));
+        }
         if may_start(&record) {
             run.prepared = Some(record.prepared());
             return Ok(BeginOutcome::Run(run));
@@ -187,8 +201,12 @@ impl Executions {
         // Note this first, because the write can take effect even if it fails or this future is dropped.
         self.running.lock().note_unstarted(run.id, now);
         let changed = self.change(&run.space, run.id, Duration::ZERO, |record| {
-            let may_start =
-                record.is_open_for(run.fencing_token) && record.attempts_used() < attempts_max;
+            // The cached record that the attempt was prepared from may have missed attempts on other nodes.
+            let number = record.attempts_used() + 1;
+            let may_start = record.is_open_for(run.fencing_token)
+                && !record.execution.is_cancelling()
+                && number <= attempts_max
+                && run.attempt().is_none_or(|attempt| attempt.number == number);
             may_start.then(|| {
                 record.begin(&self.node_name, now);
                 Vec::new()
@@ -321,7 +339,7 @@ impl Executions {
             return Ok(None);
         };
         if is_ended {
-            count(status);
+            count(record.execution.status);
         }
         // This also covers an execution that finished earlier, but whose node died before sending the notifications.
         Ok(record.pending_notification())
@@ -335,7 +353,9 @@ impl Executions {
         change: impl Fn(&mut Record) -> Vec<Write>,
     ) -> Result<(EndOutcome, Option<PendingNotification>), Error> {
         let changed = self.change(&run.space, run.id, retry_for, |record| {
+            // If a cancellation has overtaken the run, the next lease of its delivery completes that.
             let is_own = record.execution.status == Status::Running
+                && !record.execution.is_cancelling()
                 && record.fencing_token == run.fencing_token
                 && run
                     .started
@@ -387,7 +407,7 @@ impl LocalRuns {
 
 impl Record {
     /// The attempts that count towards the limit. A running execution has used at least one.
-    fn attempts_used(&self) -> u32 {
+    pub(super) fn attempts_used(&self) -> u32 {
         self.attempts_used
             .max(u32::from(self.execution.status == Status::Running))
     }
@@ -397,6 +417,7 @@ impl Record {
             attempt: JobAttempt {
                 number: self.attempts_used() + 1,
                 group: self.execution.group.clone(),
+                progress: self.progress.as_ref().map(|progress| progress.json.clone()),
             },
             member: self.member.clone(),
         }

@@ -8,10 +8,8 @@ use axum::extract::{Request, State};
 use background::executions::{self, Waiter};
 use futures_util::future::try_join_all;
 use gateway_core::{Error, GatewayState, PathParams};
-use protocol::api::{
-    ExecutionDetail, ExecutionResult, ExecutionResults, RESULT_IDS_MAX, ReadResults, parse_wait,
-};
-use protocol::{Execution, ExecutionId, Space};
+use protocol::api::{ExecutionDetail, ExecutionResults, RESULT_IDS_MAX, ReadResults, parse_wait};
+use protocol::{ExecutionId, Space};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::executions::parse_space;
@@ -118,20 +116,6 @@ pub(super) async fn wait_for_any(
     read_finished(shared, space, ids, None).await
 }
 
-/// Describes a job without its payload.
-pub(super) fn job_detail(job: Execution, result: Option<ExecutionResult>) -> ExecutionDetail {
-    let logs = format!(
-        "/v1/spaces/{}/functions/{}/logs?invocation={}",
-        job.space, job.function_id, job.id
-    );
-    ExecutionDetail {
-        execution: job,
-        result,
-        payload: None,
-        logs,
-    }
-}
-
 /// Reads executions in order until the response is full, and tells the waiter which of them are unfinished.
 async fn read_finished(
     shared: &GatewayState,
@@ -173,9 +157,9 @@ async fn read_finished(
 }
 
 async fn look_up(shared: &GatewayState, space: &Space, id: ExecutionId) -> Result<Lookup, Error> {
-    match shared.emitter.executions().get(space, id).await {
-        Ok((job, result)) if job.is_finished() => {
-            return Ok(Lookup::FinishedJob(Box::new(job_detail(job, result))));
+    match shared.emitter.executions().detail(space, id).await {
+        Ok(job) if job.execution.is_finished() => {
+            return Ok(Lookup::FinishedJob(Box::new(job)));
         }
         Ok(_) => return Ok(Lookup::Unfinished),
         Err(executions::Error::NotFound { .. }) => {}

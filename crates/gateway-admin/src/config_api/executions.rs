@@ -16,13 +16,16 @@ use utoipa::{IntoParams, ToSchema};
 use workflows::ErrorObject;
 
 use super::JsonLine;
-use super::execution_results::{job_detail, wait_for_any};
+use super::execution_results::wait_for_any;
 use super::execution_search::search;
 use super::workflows::{add_to_page, check_name, find, read_detail};
 
 /// The default and the maximum number of executions on a page.
 const PAGE_LEN: usize = 100;
 const PAGE_LEN_MAX: usize = 1_000;
+
+/// How long a cancellation waits for a running job to stop. It is short, because clients do not expect this request to wait.
+const CANCEL_WAIT: Duration = Duration::from_secs(3);
 
 /// An error, in the format of the listener.
 #[derive(Serialize, ToSchema)]
@@ -191,17 +194,19 @@ async fn read_current(
     space: &Space,
     id: ExecutionId,
 ) -> Result<ExecutionDetail, Error> {
-    let found = shared.emitter.executions().get(space, id).await;
+    let found = shared.emitter.executions().detail(space, id).await;
     if let Err(executions::Error::NotFound { .. }) = found
         && let Some(detail) = read_detail(shared, space, id).await?
     {
         return Ok(detail);
     }
-    let (job, result) = found?;
-    Ok(job_detail(job, result))
+    Ok(found?)
 }
 
 /// Cancel a queued or running execution.
+///
+/// For a running job, this waits up to 3 seconds for the run to end. If it takes longer, the status is still `running`, and
+/// `cancelRequestedAtMs` is set.
 #[utoipa::path(
     delete,
     operation_id = "cancel_execution",
@@ -209,7 +214,7 @@ async fn read_current(
     tag = "executions",
     params(("space" = Space, Path, description = "The space"), ("id" = ExecutionId, Path, description = "The execution's id")),
     responses(
-        (status = 200, description = "The cancelled execution, even if it was already cancelled", body = Execution),
+        (status = 200, description = "The execution, even if it was already cancelled", body = Execution),
         (status = 404, description = "There is no such execution", body = ErrorBody),
         (status = 409, description = "The execution has already finished with another status", body = ErrorBody),
     ),
@@ -229,6 +234,12 @@ pub(super) async fn cancel(
         ));
     }
     let (execution, notification) = cancelled?;
+    if execution.is_cancelling() {
+        // The cancellation is stored, so a failure to read its outcome is not an error.
+        let results = Box::pin(wait_for_any(&shared, &space, &[id], CANCEL_WAIT)).await;
+        let finished = results.ok().and_then(|mut results| results.finished.pop());
+        return Ok(JsonLine(finished.map_or(execution, |job| job.execution)));
+    }
     let Some(notification) = notification else {
         return Ok(JsonLine(execution));
     };

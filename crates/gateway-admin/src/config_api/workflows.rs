@@ -249,6 +249,8 @@ pub(super) fn detail(state: &workflows::State, bytes_max: usize) -> api::Executi
     // Clients poll a running workflow, so they get a large input only after a failure.
     let has_failed = matches!(head.status, Status::Failed | Status::TimedOut);
     api::ExecutionDetail {
+        progress: None,
+        progress_at_ms: None,
         execution,
         result,
         payload: (has_failed || (!head.is_reduced() && state.input().len() <= bytes_max))

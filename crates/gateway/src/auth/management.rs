@@ -8,7 +8,7 @@ use protocol::Space;
 use super::required_access::QUERIES;
 use crate::listener::Listener;
 
-/// Whether a request may change something. All do, except reads, invocations, events, checkpoints and heartbeats of workflows, refreshes and logouts.
+/// Whether a request may change something. All do, except reads, invocations, events, the progress of jobs, checkpoints and heartbeats of workflows, refreshes and logouts.
 pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool {
     let is_managing = matches!(
         listener,
@@ -39,6 +39,7 @@ pub(crate) fn is_change(listener: Listener, method: &Method, path: &str) -> bool
         | ["v1", "spaces", _, "missing-blobs"]
         | ["v1", "spaces", _, "executions", "results"]
         | ["v1", "spaces", _, "executions", "callbacks", _, "heartbeat"] => !is_post,
+        ["v1", "spaces", _, "executions", _, "progress"] => *method != Method::PUT,
         ["v1", "spaces", _, ref below @ ..] => {
             !(is_post && QUERIES.contains(&below.join("/").as_str()))
         }
@@ -150,6 +151,11 @@ mod tests {
             (Functions, "POST /api/v1/oidc/exchange", true),
             (Functions, "POST /api/v1/oidc/start", false),
             (Functions, "POST /v1/spaces/team/executions/7/retry", true),
+            (
+                Functions,
+                "PUT /v1/spaces/team/executions/7/progress",
+                false,
+            ),
             (Functions, "POST /2015-03-31/functions/", true),
             (Functions, "POST /2015-03-31/functions/f/invocations", false),
             (Functions, "POST /2017-03-31/tags/invocations", true),

@@ -9,6 +9,7 @@ fn every_query_parameter_has_a_decision() {
         "range",
         "follow",
         "wait",
+        "attempt",
         "etcd",
         "name",
         "version",

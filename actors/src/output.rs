@@ -6,12 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use catalog::Reader;
 use cluster::PeerClient;
-use futures_util::stream::{BoxStream, SelectAll, StreamExt};
+use futures_util::stream::{BoxStream, StreamExt, select_all};
 use log_store::LogStore;
 use protocol::{FunctionId, Space};
 use providers::Outputs;
 
+use self::follow::{Follower, Source};
 use crate::router::RouteTable;
+
+mod follow;
+
+type Lines = BoxStream<'static, std::io::Result<Bytes>>;
 
 /// Reads the output of functions on every node; cheap to clone.
 #[derive(Debug, Clone)]
@@ -58,46 +63,52 @@ impl ClusterOutput {
         self.outputs.read(space, id, follow)
     }
 
-    /// Reads the output from all nodes that respond, as JSON lines. With `follow`, the stream continues until it is
-    /// dropped.
+    /// Reads the output from all nodes that respond, as JSON lines. With `follow`, the stream continues until the
+    /// function is deleted, and reconnects to peers.
     pub async fn read(&self, space: &Space, id: &FunctionId, follow: bool) -> Output {
         self.restore(space, id).await;
-        let mut outputs = SelectAll::new();
-        outputs.push(self.read_here(space, id, follow));
+        let own = self.read_here(space, id, follow);
+        let source = Arc::new(Source {
+            routes: self.routes.clone(),
+            client: Arc::clone(&self.client),
+            space: space.clone(),
+            function_id: id.clone(),
+            follow,
+        });
         let routes = self.routes.get();
-        let mut missing_nodes = routes.dead_names();
-        let unusable = routes.peers.values().filter(|route| !route.is_usable());
-        let unusable: Vec<String> = unusable.map(|route| route.peer.name.clone()).collect();
-        missing_nodes.extend(unusable);
         // All peers are asked at once, so that a slow one does not delay the others.
-        let calls =
-            routes
-                .peers
-                .values()
-                .filter(|route| route.is_usable())
-                .map(|route| async move {
-                    (
-                        route,
-                        self.client.logs(&route.peer, space, id, follow).await,
-                    )
-                });
-        for (route, output) in futures_util::future::join_all(calls).await {
-            match output {
-                // Losing one peer must not close the streams of the others.
-                Ok(output) => outputs.push(
-                    lines(output)
-                        .take_while(|line| std::future::ready(line.is_ok()))
-                        .boxed(),
-                ),
-                Err(error) => {
-                    tracing::info!(peer = %route.peer.name, %error, "reading function output from a peer failed");
-                    missing_nodes.push(route.peer.name.clone());
+        let mut calls = Vec::new();
+        for route in routes.peers.values() {
+            let source = &source;
+            calls.push(async move {
+                if route.is_usable() {
+                    source.connect(route).await
+                } else {
+                    None
                 }
+            });
+        }
+        let connections = futures_util::future::join_all(calls).await;
+        let mut missing_nodes = routes.dead_names();
+        for (route, connection) in routes.peers.values().zip(&connections) {
+            if connection.is_none() {
+                missing_nodes.push(route.peer.name.clone());
             }
         }
         missing_nodes.sort();
+        let lines = if follow {
+            let mut follower = Follower::new(source, own);
+            for (route, connection) in routes.peers.values().zip(connections) {
+                follower.add_peer(route, connection);
+            }
+            follower.into_lines()
+        } else {
+            let mut all = vec![own];
+            all.extend(connections.into_iter().flatten().map(|peer| peer.lines));
+            select_all(all).boxed()
+        };
         Output {
-            lines: outputs.boxed(),
+            lines,
             missing_nodes,
         }
     }
@@ -110,9 +121,7 @@ impl fmt::Debug for Output {
 }
 
 /// Splits a stream of bytes at line ends, so that the output of several nodes is merged by whole lines.
-fn lines(
-    output: BoxStream<'static, std::io::Result<Bytes>>,
-) -> BoxStream<'static, std::io::Result<Bytes>> {
+fn whole_lines(output: Lines) -> Lines {
     let state = (output, Vec::new());
     futures_util::stream::unfold(state, |(mut output, mut rest): (_, Vec<u8>)| async move {
         loop {

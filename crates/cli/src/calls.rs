@@ -12,7 +12,7 @@ use crate::app::select_environment;
 use crate::console::Console;
 use crate::failure::Failure;
 use crate::function::logs::{
-    check_period, missing_nodes_warning, query, shown_time, time_ms, warn,
+    check_period, continuation, missing_nodes_warning, query, shown_time, time_ms, warn,
 };
 use crate::options::Options;
 use crate::records::fetch_or_print;
@@ -55,6 +55,10 @@ pub struct CallsArgs {
     #[arg(long, value_name = "TIME", value_parser = time_ms)]
     until: Option<u64>,
 
+    /// Continue with older calls; the previous command prints this value
+    #[arg(long, value_name = "CURSOR")]
+    cursor: Option<String>,
+
     /// Number of recent calls to show, up to 1000 [default: 100]
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
@@ -83,6 +87,7 @@ pub(crate) async fn run(
         ("search", args.search.clone()),
         ("sinceMs", args.since.map(|at_ms| at_ms.to_string())),
         ("untilMs", args.until.map(|at_ms| at_ms.to_string())),
+        ("after", args.cursor.clone()),
         ("limit", args.limit.map(|limit| limit.to_string())),
     ]);
     let call = paths::calls(&options.space).get().query(&query);
@@ -97,7 +102,8 @@ pub(crate) async fn run(
     })?;
     let mut warnings = Vec::new();
     if list.truncated {
-        warnings.push("there are older calls: raise --limit, or continue with --until".to_owned());
+        let next = continuation(list.next.as_deref());
+        warnings.push(format!("there are older calls: raise --limit, or {next}"));
     }
     if list.dropped > 0 {
         warnings.push(format!("{} calls could not be recorded", list.dropped));
@@ -172,6 +178,18 @@ STARTED                   FUNCTION  TRIGGER  STATUS  DURATION  WAITED   STARTUP 
         );
         let line = "GET /v1/spaces/default/calls?slowerThanMs=1500";
         assert_eq!(server.request().line, line);
+    }
+
+    #[test]
+    fn cursor_of_the_next_page_is_printed_and_sent() {
+        let list = r#"{"calls":[],"truncated":true,"next":"4-5-6","dropped":0,"missingNodes":[]}"#;
+        let server = Server::new(&[("200 OK", &[], list)]);
+        let outcome = server.run("calls --cursor 7-8-9");
+        assert!(outcome.err.ends_with("--cursor 4-5-6\n"), "{outcome:?}");
+        assert_eq!(
+            server.request().line,
+            "GET /v1/spaces/default/calls?after=7-8-9"
+        );
     }
 
     #[test]

@@ -55,6 +55,7 @@ pub(crate) struct VersionSummary {
 pub(crate) struct CallList {
     pub(crate) calls: Vec<CallSummary>,
     pub(crate) truncated: bool,
+    pub(crate) next: Option<String>,
     pub(crate) dropped: u64,
     pub(crate) missing_nodes: Vec<String>,
 }

@@ -13,18 +13,20 @@ use url::form_urlencoded;
 use crate::api::{Api, paths};
 use crate::app::select_environment;
 use crate::console::Console;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::options::{Options, duration};
 use crate::table::short_id;
 
+mod follow;
 mod merged;
-mod tail;
+mod stored;
 mod watch;
 
 /// Nodes split longer log lines, so more data than this without a line break is not a log.
 const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// 9999-12-31T23:59:59.999Z, the latest time that `humantime` can format.
 const DATE_MS_MAX: u64 = 253_402_300_799_999;
+const OLDER_LINES: &str = "older lines match too";
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct LogsArgs {
@@ -36,12 +38,12 @@ pub struct LogsArgs {
     #[arg(long, value_name = "APP", conflicts_with = "id")]
     app: Option<ApplicationName>,
 
-    /// Stream new lines until interrupted; functions created later are not included
+    /// Stream new lines until interrupted, and reconnect when a node restarts; functions created later are not included
     #[arg(long, short)]
     follow: bool,
 
     /// Follow all functions, including those created later, and prefix each line with only its function; `hearth dev` uses this
-    #[arg(long, hide = true, conflicts_with_all = ["id", "app", "tail", "until"])]
+    #[arg(long, hide = true, conflicts_with_all = ["id", "app", "tail", "until", "cursor"])]
     watch: bool,
 
     /// Print only the last N stored lines; with `--follow`, continue with new ones
@@ -59,6 +61,10 @@ pub struct LogsArgs {
     /// Show lines until this time, in the same format as `--since`
     #[arg(long, value_name = "TIME", value_parser = time_ms, conflicts_with = "follow")]
     until: Option<u64>,
+
+    /// Continue with the older lines of a search; the previous command prints this value
+    #[arg(long, value_name = "CURSOR", conflicts_with_all = ["follow", "app"])]
+    cursor: Option<String>,
 
     /// Show only lines written during this invocation or job; for a workflow, use `hearth execution logs`
     #[arg(long, value_name = "ID")]
@@ -81,6 +87,8 @@ struct Line {
     text: String,
     /// Present only in search results.
     function_id: Option<String>,
+    /// Present only in a notice that the node has lost or regained its connection to a peer.
+    connected: Option<bool>,
 }
 
 /// The lines of a response, as they arrive.
@@ -90,10 +98,12 @@ struct LineReader<'a> {
     response: Option<Response>,
     /// How long to wait for more data.
     limit: Duration,
-    /// Filters are also applied locally, because `--tail` with `--follow` reads the stored lines without a query.
+    /// Filters are also applied locally, because following several functions begins with a request without a query.
     args: LogsArgs,
     /// Warnings about incomplete results.
     warnings: Vec<String>,
+    /// The cursor of the next page, if older lines match too.
+    cursor: Option<String>,
     pending: BytesMut,
 }
 
@@ -112,43 +122,26 @@ pub(crate) async fn run(
     if args.watch {
         return Box::pin(watch::run(&api, options, args, console)).await;
     }
-    if args.app.is_some() || (args.follow && args.id.is_none()) {
-        return Box::pin(merged::run(&api, options, args, console)).await;
-    }
-    let opened = LineReader::open(&api, options, args, &args.query()).await;
-    let mut lines = opened.map_err(|failure| explain_missing(failure, args.follow))?;
-    let warnings = std::mem::take(&mut lines.warnings);
-    if args.follow {
-        options.warnings.print(console);
-        warn(&warnings, console)?;
-    }
-    if let Some(len_max) = args.tail {
-        // Without a query, the nodes send the same stored lines as with `follow`.
-        let stored = if args.follow {
-            Some(LineReader::open(&api, options, args, "").await?)
-        } else {
-            None
-        };
-        for line in tail::read(&mut lines, stored, len_max).await? {
-            print(&line, options, args, console)?;
-        }
-    }
-    if !args.follow {
-        print_by_time(&mut lines, options, console).await?;
-        return warn(&warnings, console);
-    }
-    let broken = loop {
-        match lines.next().await {
-            Ok(Some(line)) => print(&line, options, args, console)?,
-            Ok(None) => return Ok(()),
-            Err(failure) => break failure,
-        }
+    let printed = if args.follow || args.tail.is_some() || args.app.is_some() {
+        Box::pin(merged::run(&api, options, args, console)).await
+    } else {
+        print_page(&api, options, args, console).await
     };
-    // A node closes the stream when the caller loses access. A new request reveals whether that was the cause.
-    let refusal = LineReader::open(&api, options, args, "").await.err();
-    Err(refusal
-        .filter(|failure| failure.exit == Exit::Unauthorised)
-        .unwrap_or(broken))
+    printed.map_err(|failure| match args.id {
+        Some(_) => explain_missing(failure, args.follow),
+        None => failure,
+    })
+}
+
+async fn print_page(
+    api: &Api,
+    options: &Options,
+    args: &LogsArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let mut lines = LineReader::open(api, options, args, &args.query(None)).await?;
+    print_by_time(&mut lines, options, console).await?;
+    warn(&lines.warnings, console)
 }
 
 /// Prints the stored lines of these invocations, one invocation after the other.
@@ -169,7 +162,7 @@ pub(crate) async fn print_invocations(
             invocation: Some(invocation),
             ..LogsArgs::default()
         };
-        let opened = LineReader::open(api, options, &args, &args.query()).await;
+        let opened = LineReader::open(api, options, &args, &args.query(None)).await;
         let mut lines = opened.map_err(|failure| explain_missing(failure, false))?;
         warnings.append(&mut lines.warnings);
         print_by_time(&mut lines, options, console).await?;
@@ -247,6 +240,14 @@ pub(crate) fn missing_nodes_warning(names: &str) -> String {
     format!("results are missing or incomplete for these nodes: {names}")
 }
 
+/// Says how to get the next page. A node of version 0.2 sends no cursor.
+pub(crate) fn continuation(cursor: Option<&str>) -> String {
+    match cursor {
+        Some(cursor) => format!("continue with --cursor {cursor}"),
+        None => "continue with --until".to_owned(),
+    }
+}
+
 /// Prints warnings to standard error.
 pub(crate) fn warn(warnings: &[String], console: &mut Console<'_>) -> Result<(), Failure> {
     for warning in warnings {
@@ -278,7 +279,7 @@ async fn print_by_time(
 }
 
 impl LogsArgs {
-    fn query(&self) -> String {
+    fn query(&self, limit: Option<usize>) -> String {
         let invocation = self.invocation.as_ref();
         query(&[
             ("follow", self.follow.then(|| "true".to_owned())),
@@ -286,6 +287,8 @@ impl LogsArgs {
             ("search", self.search.clone()),
             ("sinceMs", self.since.map(|at_ms| at_ms.to_string())),
             ("untilMs", self.until.map(|at_ms| at_ms.to_string())),
+            ("after", self.cursor.clone()),
+            ("limit", limit.map(|limit| limit.to_string())),
         ])
     }
 
@@ -294,6 +297,9 @@ impl LogsArgs {
         let Ok(line) = serde_json::from_str::<Line>(line) else {
             return true;
         };
+        if line.connected.is_some() {
+            return true;
+        }
         let period = self.since.unwrap_or(0)..=self.until.unwrap_or(u64::MAX);
         let has_id = |id: &InvocationId| line.invocations.iter().any(|other| other == id.as_str());
         let has_text = |text: &str| {
@@ -319,13 +325,18 @@ impl<'a> LineReader<'a> {
             None => paths::logs(&options.space),
         };
         let response = api.open(path.get().query(query)).await?;
-        let follows = args.follow && !query.is_empty();
+        let cursor = header(&response, "x-hearth-next");
         Ok(Self {
             api,
-            warnings: warnings(&response),
+            warnings: warnings(&response, cursor.as_deref().filter(|_| args.app.is_none())),
+            cursor,
             response: Some(response),
             // With `--follow`, a function may be silent indefinitely. Otherwise all lines arrive at once.
-            limit: if follows { Duration::MAX } else { api.limit() },
+            limit: if args.follow {
+                Duration::MAX
+            } else {
+                api.limit()
+            },
             args: args.clone(),
             pending: BytesMut::new(),
         })
@@ -368,18 +379,23 @@ impl<'a> LineReader<'a> {
 }
 
 /// Builds warnings from the headers that mark a response as incomplete.
-fn warnings(response: &Response) -> Vec<String> {
-    let header = |name: &str| {
-        let value = response.headers().get(name)?;
-        Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
-    };
-    let older = "older lines match too: narrow the search, or continue with --until";
+fn warnings(response: &Response, cursor: Option<&str>) -> Vec<String> {
+    let header = |name: &str| header(response, name);
+    let older = format!(
+        "{OLDER_LINES}: narrow the search, or {}",
+        continuation(cursor)
+    );
     let warnings = [
-        header("x-hearth-truncated").map(|_| older.to_owned()),
+        header("x-hearth-truncated").map(|_| older),
         header("x-hearth-dropped").map(|count| format!("{count} lines could not be stored")),
         header("x-hearth-missing-nodes").map(|names| missing_nodes_warning(&names)),
     ];
     warnings.into_iter().flatten().collect()
+}
+
+fn header(response: &Response, name: &str) -> Option<String> {
+    let value = response.headers().get(name)?;
+    Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
 
 fn print(

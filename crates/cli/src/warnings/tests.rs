@@ -10,7 +10,7 @@ fn each_warning_header_is_printed_once() {
             "invoke f --json",
             "emit e",
             "schedule enable s",
-            "logs f -f --tail 1",
+            "logs f --tail 1",
         ] {
             let outcome = server.run(&format!("--events-api {} {line}", server.url));
             for text in ["warning: one\n", "warning: größe\n"] {

@@ -11,6 +11,20 @@ const LINES: &str = concat!(
     "\n",
 );
 
+/// The response that ends `--follow`.
+const DELETED: (&str, &[&str], &str) = (
+    "404 Not Found",
+    &["x-hearth-reason: record_not_found"],
+    r#"{"errors":[{"message":"Function \"hello\" not found."}]}"#,
+);
+
+/// The query of each request.
+fn queries(server: &Server) -> Vec<String> {
+    let requests = server.requests().into_iter();
+    let queries = requests.map(|request| request.line.split('?').nth(1).unwrap_or("").to_owned());
+    queries.collect()
+}
+
 #[test]
 fn each_line_comes_with_its_time_node_instance_and_stream() {
     let server = Server::new(&[("200 OK", &[], LINES)]);
@@ -34,10 +48,12 @@ fn follow_asks_for_it_and_prints_until_the_end_whatever_the_pieces() {
         chunk(first),
         chunk(rest)
     );
-    let server = Server::raw(vec![response]);
+    let deleted =
+        "HTTP/1.1 404 Not Found\r\nx-hearth-reason: record_not_found\r\ncontent-length: 0\r\n\r\n";
+    let server = Server::raw(vec![response, deleted.to_owned()]);
     check_ok(&server.run("function logs hello --follow --json"), LINES);
     assert_eq!(
-        server.request().line,
+        server.last_request().line,
         "GET /v1/spaces/default/functions/hello/logs?follow=true"
     );
 }
@@ -90,9 +106,9 @@ fn invocation_option_filters_the_logs() {
         ("--invocation x-1", "?invocation=x-1"),
         ("--invocation x-1 --follow", "?follow=true&invocation=x-1"),
     ] {
-        let server = Server::new(&[("200 OK", &[], LINES)]);
+        let server = Server::new(&[("200 OK", &[], LINES), DELETED]);
         server.run(&format!("function logs hello {options}"));
-        assert_eq!(server.request().line, format!("{path}{query}"));
+        assert_eq!(server.last_request().line, format!("{path}{query}"));
     }
     assert!(parse("function logs hello --invocation a/b").is_err());
 }
@@ -126,31 +142,88 @@ fn tail_prints_the_last_lines_of_all_nodes() {
     check_ok(&server.run("logs hello --tail 2 --json"), &lines(&[c, d]));
     assert_eq!(
         server.request().line,
-        "GET /v1/spaces/default/functions/hello/logs"
+        "GET /v1/spaces/default/functions/hello/logs?limit=2"
     );
     check_ok(&server.run("logs hello --tail 0"), "");
 }
 
 #[test]
+fn tail_reads_older_pages_until_it_has_enough() {
+    let newer = lines(&[(1, "n1", "c"), (1, "n1", "d")]);
+    let older = lines(&[(1, "n1", "b")]);
+    let server = Server::new(&[
+        (
+            "200 OK",
+            &["x-hearth-truncated: true", "x-hearth-next: 1-7-2"],
+            &newer,
+        ),
+        (
+            "200 OK",
+            &["x-hearth-truncated: true", "x-hearth-next: 1-7-1"],
+            &older,
+        ),
+    ]);
+    let outcome = server.run("logs hello --tail 3 --json");
+    assert_eq!((outcome.out, outcome.err), (older + &newer, String::new()));
+    assert_eq!(queries(&server), ["limit=3", "after=1-7-2&limit=1"]);
+    let outcome = server.run("logs hello --search b");
+    assert!(outcome.err.ends_with("--cursor 1-7-1\n"), "{outcome:?}");
+}
+
+#[test]
 fn tail_with_follow_continues_with_new_lines() {
-    let a = (1, "n1", "a");
     let b = (2, "n2", "b");
     let c = (3, "n1", "c");
-    let new = (4, "n1", "d");
-    let followed = lines(&[a, c, b, new]);
-    let stored = lines(&[b, a, c]);
-    let server = Server::new(&[("200 OK", &[], &followed), ("200 OK", &[], &stored)]);
+    let same_time = (3, "n1", "d");
+    let new = (4, "n2", "e");
+    let server = Server::new(&[
+        ("200 OK", &[], &lines(&[b, c])),
+        ("200 OK", &[], &lines(&[c, same_time, new])),
+        DELETED,
+    ]);
     check_ok(
-        &server.run("logs hello --tail 1 --follow --json"),
-        &lines(&[c, new]),
+        &server.run("logs hello --tail 2 --follow --json"),
+        &lines(&[b, c, same_time, new]),
     );
-    let requests = server.requests();
-    let requests: Vec<_> = requests
-        .iter()
-        .map(|request| request.line.as_str())
-        .collect();
-    let path = "GET /v1/spaces/default/functions/hello/logs";
-    assert_eq!(requests, [format!("{path}?follow=true").as_str(), path]);
+    assert_eq!(queries(&server)[..2], ["limit=2", "follow=true&sinceMs=3"]);
+}
+
+#[test]
+fn follow_reconnects_without_repeating_lines() {
+    let a = (1, "n1", "a");
+    let b = (5, "n2", "b");
+    let missed = (2, "n1", "c");
+    let server = Server::new(&[
+        ("200 OK", &[], &lines(&[a, b])),
+        ("502 Bad Gateway", &[], "the node restarts"),
+        ("200 OK", &[], &lines(&[b, a, missed])),
+        DELETED,
+    ]);
+    let outcome = server.run("logs hello --follow --json");
+    assert_eq!((outcome.code, outcome.out), (0, lines(&[a, b, missed])));
+    assert!(
+        outcome
+            .err
+            .ends_with("; reconnecting\nhearth: reconnected\n"),
+        "{}",
+        outcome.err
+    );
+}
+
+#[test]
+fn follow_ends_when_the_caller_loses_access() {
+    let server = Server::new(&[("200 OK", &[], LINES), ("403 Forbidden", &[], "no")]);
+    let outcome = server.run("logs hello --follow --json");
+    assert_eq!((outcome.code, outcome.out.as_str()), (77, LINES));
+}
+
+#[test]
+fn notice_about_a_lost_node_is_a_warning_whatever_the_filter() {
+    let notice = r#"{"at_ms":1,"node":"n2","stream":"hearth","instance":"","text":"lost n2","connected":false}"#;
+    let server = Server::new(&[("200 OK", &["x-hearth-warning: one"], notice), DELETED]);
+    let outcome = server.run("logs hello --follow --search other");
+    assert_eq!(outcome.out, "");
+    assert_eq!(outcome.err, "warning: one\nhearth: lost n2\n");
 }
 
 #[test]
@@ -159,7 +232,8 @@ fn since_skips_older_lines() {
     let recent = lines(&[(now_ms - 60_000, "n1", "b")]);
     let all = lines(&[(now_ms - 3_600_000, "n1", "a")]) + &recent;
     for options in ["", "--follow", "--tail 2", "--tail 2 --follow"] {
-        let server = Server::new(&[("200 OK", &[], &all)]);
+        let found = ("200 OK", &[][..], all.as_str());
+        let server = Server::new(&[found, found, DELETED]);
         let outcome = server.run(&format!("logs hello --since 10m --json {options}"));
         check_ok(&outcome, &recent);
     }
@@ -202,10 +276,13 @@ fn search_of_a_space_shows_functions_and_names_missing_nodes() {
 
 #[test]
 fn space_is_read_without_an_id() {
-    for (line, count) in [("logs", 2), ("logs --tail 1", 1)] {
+    for (line, count, query) in [("logs", 2, ""), ("logs --tail 1", 1, "?limit=1")] {
         let server = Server::new(&[("200 OK", &[], LINES)]);
         assert_eq!(server.run(line).out.lines().count(), count, "{line}");
-        assert_eq!(server.request().line, "GET /v1/spaces/default/logs");
+        assert_eq!(
+            server.request().line,
+            format!("GET /v1/spaces/default/logs{query}")
+        );
     }
 }
 
@@ -240,7 +317,9 @@ fn functions_of_an_application_or_a_space_are_merged_by_time() {
         ("logs --app shop", application, "api web api web"),
         ("logs --app shop -f --tail 3", application, "web api web"),
     ] {
-        let outcome = Server::new(&[("200 OK", &[], listing), ("200 OK", &[], LINES)]).run(line);
+        let listed = ("200 OK", &[][..], listing);
+        let found = ("200 OK", &[][..], LINES);
+        let outcome = Server::new(&[listed, found, found, found, found, DELETED]).run(line);
         let ids: Vec<_> = outcome
             .out
             .lines()
@@ -259,8 +338,9 @@ fn following_a_space_prints_new_lines() {
     let space = r#"{"functions":[{"functionId":"web"}]}"#;
     let server = Server::new(&[
         ("200 OK", &[], space),
-        ("200 OK", &[], LINES),
         ("200 OK", &[], ""),
+        ("200 OK", &[], LINES),
+        DELETED,
     ]);
     let outcome = server.run("logs -f --tail 0");
     assert_eq!(outcome.out.matches(" web n1 ").count(), 2, "{outcome:?}");

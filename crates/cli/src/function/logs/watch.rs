@@ -69,7 +69,7 @@ fn follow<'a>(
     };
     // A function that cannot be followed has been deleted since it was listed, or the next listing fails too.
     let opened = stream::once(async move {
-        LineReader::open(api, options, &args, &args.query())
+        LineReader::open(api, options, &args, &args.query(None))
             .await
             .ok()
     });

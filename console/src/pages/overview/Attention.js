@@ -8,7 +8,7 @@ import { functionProblem, releaseProblem } from './application-problems.js';
 
 const QUEUE_AGE_MS_MAX = 300_000;
 const MEMORY_SHARE_MAX = 0.9;
-const FUNCTION_CHECKS = ['workloads', 'calls', 'background_work'];
+const FUNCTION_CHECKS = ['workloads', 'calls', 'background_work', 'resources'];
 
 /** @typedef {{ space: string, activity: Api['Activity'], applications: Resource<Application[]> }} AttentionProps */
 

@@ -388,7 +388,7 @@ impl Emitter {
                 if request.events_only || !request.includes(unix_ms(id.created_at())) {
                     return Ok(Cancelled::Nothing);
                 }
-                let cancelling = self.cancel_execution(member.space(), id, request.keep_running);
+                let cancelling = self.cancel_execution(member.space(), id, request);
                 return match Box::pin(cancelling).await {
                     Err(Error::Store(StoreError::Damaged { .. })) => Ok(Cancelled::Nothing),
                     cancelled => cancelled,
@@ -412,12 +412,12 @@ impl Emitter {
         &self,
         space: &Space,
         id: ExecutionId,
-        keep_running: bool,
+        request: &CancelGroups,
     ) -> Result<Cancelled, Error> {
         let executions = self.executions();
-        if keep_running {
+        if request.keep_running {
             match executions.get(space, id).await {
-                Ok((execution, _)) if execution.status != Status::Running => {}
+                Ok((execution, _)) if !is_or_was_running(&execution, request.until_ms) => {}
                 // A member without a job's record is a workflow, which counts as running.
                 Ok(_) | Err(Error::NotFound { .. }) => return Ok(Cancelled::Nothing),
                 Err(error) => return Err(error),
@@ -460,6 +460,17 @@ impl Emitter {
             Err(failure) => Err(failure),
         }
     }
+}
+
+/// Whether a job is running now, or was at the cut-off. A count of the waiting work did not include it then.
+fn is_or_was_running(execution: &protocol::Execution, until_ms: Option<u64>) -> bool {
+    let was_running = until_ms.is_some_and(|until_ms| {
+        let mut attempts = execution.attempts.iter();
+        attempts.any(|attempt| {
+            attempt.started_at_ms <= until_ms && attempt.ended_at_ms > Some(until_ms)
+        })
+    });
+    was_running || execution.status == Status::Running
 }
 
 /// Splits members into batches whose payloads fit in memory together.

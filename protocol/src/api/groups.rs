@@ -70,7 +70,7 @@ pub struct CancelGroups {
     pub until_ms: Option<u64>,
     /// Cancel only events, and keep jobs and workflows.
     pub events_only: bool,
-    /// Keep the jobs and workflows that are running.
+    /// Keep the jobs and workflows that are running, or were at `untilMs`.
     pub keep_running: bool,
     /// `next` of the previous response, to continue that cancellation.
     #[serde(skip_serializing_if = "Option::is_none")]

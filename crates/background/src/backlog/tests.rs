@@ -569,3 +569,45 @@ async fn jobs_of_a_deleted_function_fail_instead_of_running_on_its_successor() {
     sleep(Duration::from_secs(62)).await;
     assert_eq!(cluster.store.get(&key).await.unwrap(), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn cancellation_keeps_work_that_arrived_after_the_listing() {
+    let cluster = Cluster::start();
+    let counted = cluster.send("a").await;
+    cluster.emit("a", 3).await;
+    settle().await;
+    let filter = EventFilter::default();
+    let listing = cluster.nodes[0].grouped_events(&cluster.space, &filter, None, 10);
+    let request = CancelGroups {
+        until_ms: listing.await.unwrap().at_ms,
+        ..CancelGroups::default()
+    };
+    settle().await;
+    cluster.send("a").await;
+    cluster.send("b").await;
+    cluster.emit("b", 1).await;
+    let cancelled = cluster.cancel(&request).await;
+    assert_eq!((cancelled.executions, cancelled.events), (vec![counted], 3));
+    cluster.work().await;
+    assert_eq!(cluster.calls(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_in_backoff_counts_as_running_if_its_attempt_spans_the_cut_off() {
+    let cluster = Cluster::start();
+    cluster.functions.is_failing.store(true, Ordering::SeqCst);
+    let id = cluster.send("a").await;
+    cluster.work().await;
+    let mut execution = cluster.get(id).await;
+    execution.attempts[0].started_at_ms = 10;
+    execution.attempts[0].ended_at_ms = Some(20);
+    for (until_ms, expected) in [
+        (None, false),
+        (Some(9), false),
+        (Some(10), true),
+        (Some(20), false),
+    ] {
+        let is_kept = super::is_or_was_running(&execution, until_ms);
+        assert_eq!(is_kept, expected, "{until_ms:?}");
+    }
+}

@@ -58,7 +58,7 @@ async fn a_secret_is_set_listed_and_deleted() {
 async fn conditional_change_of_a_secret_happens_once() {
     let sandbox = Sandbox::start();
     let path = format!("{SECRETS}/db");
-    let set = || Call::new("PUT", &path).body(r#"{"value":"a"}"#.to_owned());
+    let set = || Call::new("PUT", &path).body(r#"{"value":"a"}"#);
     let version = async || {
         let list = sandbox.admin(Call::get(SECRETS)).await.json();
         list["secrets"][0]["version"].to_string()

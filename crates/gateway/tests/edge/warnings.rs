@@ -77,9 +77,9 @@ async fn ignored_input_that_could_lose_data_is_rejected() {
             "if-match",
         ),
         (
-            call("PUT", "secrets/a")
+            call("PATCH", "secrets")
                 .header("if-none-match", "*")
-                .body(r#"{"value":"a"}"#),
+                .body(r#"{"a":{"value":"a"}}"#),
             "if-none-match",
         ),
         (call("DELETE", "functions/f?dryRun=true"), "has no dry run"),

@@ -46,16 +46,21 @@ pub(super) async fn search(
             .retain(|execution| execution.id.to_string().ends_with(text));
     }
     if after.is_none() {
-        let lookups = stream::iter(functions(shared, space, filter)?).map(|function_id| {
-            with_key(
-                shared,
-                space,
-                text,
-                Filter {
-                    function_id: Some(function_id),
-                    ..filter.clone()
-                },
-            )
+        let mut keys = Vec::new();
+        for function_id in functions(shared, space, filter)? {
+            // The CLI names an execution `FUNCTION/KEY`, and a key may also contain a slash itself.
+            let qualified = text
+                .split_once('/')
+                .filter(|(id, _)| *id == function_id.as_str());
+            keys.extend(qualified.map(|(_, key)| (function_id.clone(), key.to_owned())));
+            keys.push((function_id, text.to_owned()));
+        }
+        let lookups = stream::iter(keys).map(|(function_id, key)| async move {
+            let filter = Filter {
+                function_id: Some(function_id),
+                ..filter.clone()
+            };
+            with_key(shared, space, &key, filter).await
         });
         let found: Vec<Vec<Execution>> = lookups.buffered(CONCURRENT_READS).try_collect().await?;
         page.executions.splice(..0, found.into_iter().flatten());

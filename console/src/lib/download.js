@@ -1,7 +1,7 @@
 /**
  * Saves text as a file on the user's device.
  * @param {string} name
- * @param {string} text
+ * @param {string | Blob} text
  */
 export function downloadText(name, text) {
   const href = URL.createObjectURL(new Blob([text], { type: 'application/octet-stream' }));

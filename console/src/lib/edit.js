@@ -49,7 +49,8 @@ const isSame = (left, right) => writeJson(left) === writeJson(right);
 function merge(opened, edited, stored, path) {
   if (isSame(edited, opened) || isSame(edited, stored)) return stored;
   if (isSame(stored, opened)) return edited;
-  const objects = [stored, edited, opened ?? {}].filter(isObject);
+  // The API omits an empty object.
+  const objects = [stored, edited, opened].map((value = {}) => value).filter(isObject);
   if (objects.length < 3) {
     const field = path.join('.') || 'the record';
     throw new Error(`Someone else has changed ${field}. Nothing was saved. Open this dialog again to see the change.`);

@@ -17,6 +17,8 @@ export async function loadAccess() {
 
 /** @param {Fields} fields a token, or email and password */
 export async function signIn({ token, email, password }) {
+  // A browser does not send a header with other characters.
+  if (token && !/^\s*[ -~]+\s*$/.test(token)) throw new Error('The token contains an invalid character, such as a curly quote.');
   setCredential(token ? { token: token.trim() } : await request('POST', '/api/v1/users/login', { email, password }));
   await loadAccess();
 }

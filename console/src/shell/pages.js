@@ -157,6 +157,12 @@ const SECTIONS = [
         isGlobal: true,
       },
       {
+        name: 'password',
+        title: 'Password',
+        view: onDemand(async () => (await import('../pages/password/PasswordPage.js')).PasswordPage),
+        isGlobal: true,
+      },
+      {
         name: 'audit',
         title: 'Audit log',
         view: onDemand(async () => (await import('../pages/audit/AuditPage.js')).AuditPage),

@@ -30,7 +30,7 @@ export function RollBack({ application, release, onDone }) {
   const changed = Object.keys({ ...before, ...after }).filter((id) => before[id] !== after[id]);
   const facts = Object.fromEntries(changed.map((id) => [id, `${describe(before[id])} → ${describe(after[id])}`]));
   return html`
-    <${DialogButton} label="Roll back to this release" title="Roll ${name} back to release ${number}" submit="Roll back" onSubmit=${rollBack}>
+    <${DialogButton} label="Roll back to this release" title="Roll ${name} back to release ${number}" submit="Roll back" once onSubmit=${rollBack}>
       <p>A new release restores its functions, domains, subscriptions and schedules, and deletes any that were added later.</p>
       <p>It does not undo release commands, such as migrations, and it keeps authentication that was added later.</p>
       ${application.deploying && html`<p class="notice warn">Release ${application.deploying} is in progress. The rollback cancels it.</p>`}

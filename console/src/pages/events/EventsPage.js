@@ -34,7 +34,7 @@ export function EventsPage({ space }) {
 
   /** @param {Fields} fields */
   async function find({ id }) {
-    location.assign(pageUrl(space, ['events', id.trim()]));
+    location.assign(pageUrl(space, ['events', id]));
     return '';
   }
 
@@ -42,7 +42,7 @@ export function EventsPage({ space }) {
     <${DialogButton} label="Find by ID" submit="Find" isQuery onSubmit=${find}><${Field} label="Event ID" name="id" required /><//>
     <button onClick=${list.reload}>Refresh</button>
   `;
-  const rows = lastSteps && [...lastSteps.values()].reverse();
+  const rows = lastSteps && [...lastSteps.values()].reverse().sort((left, right) => right.atMs - left.atMs);
   return html`
     <${Page} title="Events" about="Space: ${space}">
       ${!isViewer(space) && html`<${Publisher} space=${space} onPublished=${list.reload} />`}

@@ -22,7 +22,7 @@ import { VersionsTab } from './VersionsTab.js';
 
 /**
  * What every tab gets: the route, the function's path in the API, its record, and its application if it has one.
- * @typedef {Route & { path: string, record: Api['Function'], etag: string, reload: () => void, live: Live, application?: Application }} TabProps
+ * @typedef {Route & { path: string, record: Api['Function'], reload: () => void, live: Live, application?: Application }} TabProps
  */
 
 const APPLICATION_INTERVAL_MS = 30_000;
@@ -43,7 +43,7 @@ export function FunctionPage(route) {
   const live = useLive(spacePath(space), { functionId: id, withHistory: true });
   /** @type {Resource<Api['Function']>} */
   const resource = useResource(path);
-  const { data: record, etag, reload } = resource;
+  const { data: record, reload } = resource;
   const { data: applications } = useCombined(
     [space, id],
     (signal) => readApplications(space, signal, (view) => hasFunction(view, id)),
@@ -67,7 +67,7 @@ export function FunctionPage(route) {
     record &&
     html`
       <${RestartButton} name=${id} path=${path} />
-      ${!isWorker && html`<${PauseButton} ...${{ id, path, record, reload }} />`}
+      ${!isWorker && html`<${PauseButton} ...${{ id, path, reload }} isPaused=${Boolean(record.pausedAtMs)} />`}
     `;
   return html`
     <${Page} title=${id} about=${about} actions=${actions} live=${live}>
@@ -78,7 +78,7 @@ export function FunctionPage(route) {
         record &&
         html`
         <nav class="tabs" aria-label="Function">${links}</nav>
-        <${tab.view} ...${{ ...route, path, record, etag, reload, live, application }} />
+        <${tab.view} ...${{ ...route, path, record, reload, live, application }} />
       `
       }
     <//>

@@ -14,17 +14,39 @@ import { useResource } from '../../lib/resource.js';
 import { isAdmin } from '../../lib/session.js';
 import { userName } from '../../lib/user-name.js';
 
+const ACCESS =
+  'Members can read and change everything in the space. Viewers have read-only access and cannot call functions.';
+
 /** @param {Route} route */
 export function MembersPage({ space }) {
   /** @type {Resource<Api['SpaceMembers']>} */
   const list = useResource(spacePath(space, 'members'));
 
-  /** @param {Fields} fields */
-  async function add({ email, access }) {
-    const user = await findUser(email.trim());
-    await request('PUT', spacePath(space, access === 'viewer' ? 'viewers' : 'members', user.id));
+  /**
+   * The request both adds a user and changes their access, so it is sent only if their access is as the form assumed.
+   * @param {Api['User']} user
+   * @param {string | undefined} expected
+   * @param {string} access
+   */
+  async function grant(user, expected, access) {
+    const current = user.spaces.includes(space) ? 'member' : user.viewerSpaces?.includes(space) ? 'viewer' : undefined;
+    if (current !== expected) {
+      const state = current ? `already a ${current}` : 'no longer a member';
+      throw new Error(`${user.email} is ${state} of ${space}. Nothing was changed.`);
+    }
+    await request('PUT', spacePath(space, `${access}s`, user.id));
     list.reload();
-    return `Added ${user.email}.`;
+    return `${user.email} is now a ${access} of ${space}.`;
+  }
+
+  /** @param {Fields} fields */
+  const add = async ({ email, access }) => grant(await findUser(email), undefined, access);
+
+  /** @param {Api['SpaceMember']} row */
+  function accessButton(row) {
+    const [from, to] = viewers.includes(row) ? ['viewer', 'member'] : ['member', 'viewer'];
+    const change = async () => grant(await request('GET', `/v1/users/${row.id}`), from, to);
+    return html`<${DialogButton} key=${to} label="Make ${to}" title="Make ${row.email} a ${to}" onSubmit=${change}><p>${ACCESS}</p><//>`;
   }
 
   const viewers = list.data?.viewers ?? [];
@@ -43,6 +65,7 @@ export function MembersPage({ space }) {
       cell: (row) =>
         isAdmin() &&
         html`
+          ${accessButton(row)}
           <${DeleteButton} label="Remove" name=${row.email} target=${spacePath(space, 'members', row.id)} onDone=${list.reload}>
             The user keeps the account, and is no longer a member of this space.
           <//>
@@ -52,8 +75,7 @@ export function MembersPage({ space }) {
   const addButton = html`
     <${DialogButton} label="Add member" submit="Add" tone="primary" onSubmit=${add}>
       <${Field} label="Email" name="email" required />
-      <${Field} label="Access" name="access" options=${['member', 'viewer']}
-        hint="Members can read and change everything in the space. Viewers have read-only access and cannot call functions." />
+      <${Field} label="Access" name="access" options=${['member', 'viewer']} hint=${ACCESS} />
     <//>
   `;
   return html`

@@ -9,7 +9,7 @@ import { Table } from '../../components/Table.js';
 import { access, request } from '../../lib/api.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath } from '../../lib/paths.js';
-import { useResource } from '../../lib/resource.js';
+import { readBody, useCombined, useResource } from '../../lib/resource.js';
 import { isAdmin } from '../../lib/session.js';
 import { useEffect } from '../../vendor/hooks.js';
 import { SpaceSettings } from './SpaceSettings.js';
@@ -26,7 +26,18 @@ export function SpacesPage({ space }) {
     // The node checks the name.
     await request('GET', spacePath(name));
     location.assign(pageUrl(name, ['functions']));
-    return `Add a function to keep the space ${name}.`;
+    return `Add a function or a member to keep the space ${name}.`;
+  }
+
+  const path = isAdmin() ? '/v1/users?limit=1000' : '';
+  /** @type {Resource<Api['Users'] | undefined>} */
+  const { data: owners } = useCombined([path], async (signal) => (path ? readBody(path, signal) : undefined));
+
+  /** @param {string} name */
+  function describeOwner(name) {
+    if (!/^u-[0-9a-f]{32}$/.test(name)) return 'shared';
+    const owner = owners?.users.find(({ id }) => name === `u-${id}`);
+    return owner ? `personal: ${owner.email}` : 'personal';
   }
 
   /** @type {Column<{ name: string }>[]} */
@@ -36,6 +47,7 @@ export function SpacesPage({ space }) {
       cell: ({ name }) =>
         html`<a href=${pageUrl(name, ['spaces'])}>${name}</a> ${name === space && html`<${Badge} state="current" />`}`,
     },
+    { title: 'Kind', cell: ({ name }) => describeOwner(name) },
     {
       title: 'Functions',
       kind: 'actions',
@@ -44,7 +56,7 @@ export function SpacesPage({ space }) {
   ];
   const newButton = html`
     <${DialogButton} label="New space" submit="Open" tone="primary" onSubmit=${open}>
-      <${Field} label="Name" name="name" hint="A space exists as soon as it has a function or another record." required />
+      <${Field} label="Name" name="name" hint="A space exists as soon as it has a function, a member or another record." required />
     <//>
   `;
   return html`

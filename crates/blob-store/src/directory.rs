@@ -1,8 +1,8 @@
 //! A directory whose entries are created and removed atomically, and kept while leased.
 
 use std::collections::{HashMap, HashSet};
-use std::fs::{self, DirBuilder};
-use std::io;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -84,6 +84,17 @@ impl Directory {
         let scratch = self.scratch()?;
         write(&scratch.path)?;
         Ok(support::files::rename(&scratch.path, &entry.path)?)
+    }
+
+    /// Creates a file, and flushes it to the disk.
+    pub(crate) fn write(&self, entry: &Lease, content: &[u8]) -> io::Result<()> {
+        self.create(entry, |path| {
+            let mut file = File::create_new(path)?;
+            file.write_all(content)?;
+            file.sync_all()
+        })?;
+        // The first file also creates the directory.
+        support::files::sync_parent(&self.path)
     }
 
     pub(crate) fn scratch(&self) -> io::Result<Scratch> {

@@ -1,5 +1,6 @@
 //! Content-addressed storage, on the nodes or in a bucket, for function and layer archives, images that no registry
-//! serves, and large workflow checkpoints.
+//! serves, and large workflow checkpoints. [`JobBlobs`] stores the large payloads and results of jobs, which are not shared
+//! by content.
 //!
 //! Start at [`Packages`]. `archive.rs` validates and unpacks zip files, and `store/images.rs` handles images.
 //!
@@ -14,6 +15,7 @@
 mod archive;
 mod directory;
 mod error;
+mod job_blob;
 mod record;
 mod remote;
 pub mod requests;
@@ -25,9 +27,11 @@ mod unused;
 
 pub use archive::CheckedArchive;
 pub use error::Error;
+pub use job_blob::{BlobState, BlobUsage, JobBlob, JobBlobRecord};
 pub use record::{ArchiveRecord, archives_of};
 pub use remote::{ImageRuntime, ImageUse, ObjectStore};
 pub use runtimes::{base_image, base_images};
 pub use store::{
-    Args, Code, Compiler, FoundImage, Packages, Tree, UnpackedPackage, digests_of, stream_file,
+    Args, Code, Compiler, Durability, FoundImage, JobBlobs, Packages, Tree, UnpackedPackage,
+    digests_of, stream_file,
 };

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use peer_requests::{Body, Problem, Raw};
-use protocol::Space;
 use protocol::image::{Blob, StoredImage};
 use protocol::package::{Archive, Digest};
+use protocol::{ExecutionId, Space};
+
+use crate::JobBlob;
 
 peer_requests::requests! {
     /// Reads a piece of an archive, which is empty if the peer has no copy.
@@ -22,6 +24,12 @@ peer_requests::requests! {
     ExportImage { sha256: Digest } -> ImageRecord;
     /// Like [`ExportImage`], but the cluster does not store the image. It is for a peer that reported [`Export::Cached`].
     ExportCachedImage { sha256: Digest } -> ImageRecord;
+    /// Like [`ReadArchive`].
+    ReadJobBlob { id: ExecutionId, offset: u64, len: u64 } -> Raw;
+    /// Like [`CopyArchive`].
+    CopyJobBlob(JobBlob) -> Problem;
+    /// Asks which of these job blobs the peer has.
+    FindJobBlobs(Vec<ExecutionId>) -> Vec<ExecutionId>;
 }
 
 /// An image's record as JSON, or why there is none as plain text.

@@ -11,6 +11,7 @@ use peer_requests::Peers;
 use protocol::package::{Archive, Digest};
 use protocol::{Record, Space};
 use store::Store;
+use support::Disk;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -27,6 +28,7 @@ mod content;
 mod evacuate;
 mod fetch;
 mod images;
+mod jobs;
 mod peers;
 mod sweep;
 #[cfg(test)]
@@ -38,14 +40,16 @@ pub use blobs::stream_file;
 pub use bytecode::{Compiler, Tree};
 pub use code::Code;
 pub use images::{FoundImage, digests_of};
+pub use jobs::{Durability, JobBlobs};
 pub use trees::UnpackedPackage;
 
 /// The limit on concurrent uploads, and separately on concurrent fetches. Each transfer holds its archive in memory.
 const TRANSFERS_MAX: usize = 4;
 
-/// The directories of archives and of blobs, below [`Args::dir`].
+/// The directories of archives, of image blobs and of job blobs, below [`Args::dir`].
 const ARCHIVES: &str = "archives";
 const BLOBS: &str = "blobs";
+const JOBS: &str = "jobs";
 
 /// Stores, finds and unpacks archives; cheap to clone.
 #[derive(Debug, Clone)]
@@ -85,6 +89,7 @@ struct Shared {
     blobs: Directory,
     /// Local copies of the records of this node's images, so that a cold start does not need the config store.
     manifests: Directory,
+    jobs: jobs::LocalJobBlobs,
     /// A weak reference, because the runtime holds this store.
     runtime: OnceLock<Weak<dyn ImageRuntime>>,
     /// Included in tree names. Trees are not synced to disk, so they cannot be trusted after a reboot.
@@ -107,6 +112,7 @@ impl Packages {
             trees: Directory::new(args.dir.join("trees")),
             blobs: Directory::new(args.dir.join(BLOBS)),
             manifests: Directory::new(args.dir.join("manifests")),
+            jobs: jobs::LocalJobBlobs::new(args.dir.join(JOBS)),
             runtime: OnceLock::new(),
             blob_fetches: Semaphore::new(TRANSFERS_MAX),
             exports: Semaphore::new(TRANSFERS_MAX),
@@ -164,17 +170,19 @@ impl Packages {
 
     /// The bucket and key that an archive has if it is kept in S3.
     fn object(&self, space: &Space, archive: &Archive) -> Result<(&str, String), Error> {
-        let bucket = self.settings().bucket.as_deref();
-        let bucket =
-            bucket.ok_or_else(|| Error::Unavailable("packages.bucket is not set".to_owned()))?;
         Ok((
-            bucket,
+            self.bucket()?,
             format!("{}/{space}/{}.zip", self.0.args.cluster, archive.sha256),
         ))
     }
 
-    fn belongs_in_bucket(&self, archive: &Archive) -> bool {
-        self.settings().bucket.is_some() && archive.size >= self.settings().bucket_size_min.as_u64()
+    fn bucket(&self) -> Result<&str, Error> {
+        let bucket = self.settings().bucket.as_deref();
+        bucket.ok_or_else(|| Error::Unavailable("packages.bucket is not set".to_owned()))
+    }
+
+    fn belongs_in_bucket(&self, size: u64) -> bool {
+        self.settings().bucket.is_some() && size >= self.settings().bucket_size_min.as_u64()
     }
 
     async fn blocking<T: Send + 'static>(
@@ -207,6 +215,14 @@ impl Packages {
                 "the archive was not transferred within {timeout:?} (packages.transfer_timeout)"
             ))
         })?
+    }
+}
+
+impl Shared {
+    fn disk(&self) -> io::Result<Disk> {
+        let dir = &self.args.dir;
+        // The first file creates the directory.
+        Disk::of(dir).or_else(|_| Disk::of(dir.parent().unwrap_or(dir)))
     }
 }
 

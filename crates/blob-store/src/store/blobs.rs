@@ -119,19 +119,15 @@ impl Packages {
     /// # Errors
     /// Fails if less than `containers.disk_reserve` would remain free.
     pub fn check_disk_space_for_image(&self, bytes: u64) -> Result<(), Error> {
-        let args = &self.0.args;
-        // The first blob creates the directory.
-        let disk =
-            Disk::of(&args.dir).or_else(|_| Disk::of(args.dir.parent().unwrap_or(&args.dir)));
         Ok(check_reserve(
-            disk?,
-            args.disk_reserve_bytes,
+            self.0.disk()?,
+            self.0.args.disk_reserve_bytes,
             bytes.saturating_mul(2),
         )?)
     }
 }
 
-fn check_reserve(disk: Disk, reserve_bytes: Option<u64>, needed: u64) -> io::Result<()> {
+pub(super) fn check_reserve(disk: Disk, reserve_bytes: Option<u64>, needed: u64) -> io::Result<()> {
     let free_min = disk.reserve_bytes(reserve_bytes).saturating_add(needed);
     // Some file systems report no size.
     if disk.size_bytes > 0 && disk.free_bytes < free_min {

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use protocol::image::{Blob, StoredImage};
 use protocol::package::Archive;
 use protocol::{Record, Space};
@@ -13,13 +13,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::blobs::blob_name;
-use super::{ARCHIVES, BLOBS, Packages, file_name};
+use super::{ARCHIVES, BLOBS, JOBS, Packages, file_name};
 use crate::record::decode;
-use crate::{ArchiveRecord, Error};
+use crate::{ArchiveRecord, Error, JobBlob};
 
 const PAGE_LEN: usize = 500;
 
-/// A stored code file. Serialized as JSON in backup manifests.
+/// A stored code file or job blob. Serialized as JSON in backup manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Code {
@@ -37,6 +37,11 @@ pub enum Code {
         /// The blob's digest and size.
         blob: Blob,
     },
+    /// A large payload, result or notification.
+    Job {
+        /// The blob's ID, space, digest and size.
+        job: JobBlob,
+    },
 }
 
 impl Code {
@@ -45,6 +50,7 @@ impl Code {
         match self {
             Self::Archive { space, .. } => Some(space),
             Self::Blob { space, .. } => space.as_ref(),
+            Self::Job { job } => Some(&job.space),
         }
     }
 
@@ -56,6 +62,10 @@ impl Code {
                 size: archive.size,
             },
             Self::Blob { blob, .. } => *blob,
+            Self::Job { job } => Blob {
+                sha256: job.sha256,
+                size: job.size,
+            },
         }
     }
 
@@ -66,13 +76,14 @@ impl Code {
             Self::Blob { space, blob } => {
                 dir.join(BLOBS).join(blob_name(space.as_ref(), blob.sha256))
             }
+            Self::Job { job } => dir.join(JOBS).join(job.id.to_string()),
         }
     }
 }
 
 impl Packages {
     /// Lists all distinct archives and image blobs, including any used within `packages.keep_unused`. Omits empty
-    /// blobs, which need no copy.
+    /// blobs, which need no copy. Also lists the job blobs that [`crate::JobBlobs::begin_backup`] keeps.
     ///
     /// # Errors
     /// Fails if the config store fails.
@@ -97,6 +108,8 @@ impl Packages {
                 }
             }
         }
+        let of_jobs = self.job_blobs().held_for_backup().await?;
+        code.extend(of_jobs.into_iter().map(|job| Code::Job { job }));
         Ok(code)
     }
 
@@ -111,6 +124,10 @@ impl Packages {
         match code {
             Code::Archive { space, archive } => self.stream_archive(space, *archive).await,
             Code::Blob { space, blob } => self.stream_blob(space.as_ref(), *blob).await,
+            Code::Job { job } => {
+                let content = self.job_blobs().get(job).await?;
+                Ok(stream::iter([Ok(content)]).boxed())
+            }
         }
     }
 

@@ -32,11 +32,11 @@ struct ImageIndex {
 }
 
 impl Packages {
-    /// Replicates this node's archives and images to `packages.copies_min` of `peers`, or to all if there are fewer.
+    /// Replicates this node's archives, images and job blobs to `packages.copies_min` of `peers`, or to all if there are fewer.
     /// First stores any images in use that exist only in this node's runtime.
     ///
     /// # Errors
-    /// Stops at the first archive or image that cannot be replicated.
+    /// Fails if one of them cannot be replicated.
     pub async fn evacuate(&self, peers: &[NodeId]) -> Result<(), Error> {
         let stored = self.index_images().await?;
         let mut unstored = BTreeSet::new();
@@ -74,7 +74,8 @@ impl Packages {
                 self.copy_to(peers, &what, sha256, &request).await?;
             }
         }
-        Ok(())
+        let wanted = self.settings().copies_min.min(peers.len()).max(1);
+        Box::pin(self.job_blobs().replicate(peers, wanted)).await
     }
 
     /// Describes the functions, versions and layers whose code is neither on `peers` nor in the bucket. Local copies

@@ -1,7 +1,7 @@
 //! Finds an archive on this node's disk, at a peer or in the bucket, and verifies it. Needs no config store.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Seek, Write};
+use std::io::{self, ErrorKind, Seek};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use protocol::Space;
 use protocol::package::{Archive, Digest};
 
+use super::peers::Item;
 use super::{Packages, file_name, stream_file};
 use crate::Error;
 use crate::archive::digest;
@@ -64,21 +65,13 @@ impl Packages {
     /// Writes an archive, and flushes it to the disk.
     pub(super) async fn write_file(&self, lease: &Arc<Lease>, bytes: Bytes) -> Result<(), Error> {
         let lease = Arc::clone(lease);
-        self.blocking(move |shared| {
-            shared.archives.create(&lease, |path| {
-                let mut file = File::create_new(path)?;
-                file.write_all(&bytes)?;
-                file.sync_all()
-            })?;
-            // The first archive also creates the directory.
-            Ok(support::files::sync_parent(shared.archives.path())?)
-        })
-        .await
+        self.blocking(move |shared| Ok(shared.archives.write(&lease, &bytes)?))
+            .await
     }
 
-    pub(super) async fn verify(&self, bytes: Bytes, archive: Archive) -> Result<Bytes, Error> {
+    pub(super) async fn verify(&self, bytes: Bytes, sha256: Digest) -> Result<Bytes, Error> {
         self.blocking(move |_| match digest(&bytes[..])? {
-            found if found == archive.sha256 => Ok(bytes),
+            found if found == sha256 => Ok(bytes),
             found => Err(Error::Unavailable(format!(
                 "a damaged copy has the digest {found}"
             ))),
@@ -111,13 +104,13 @@ impl Packages {
 
     /// Tries both sources, since the settings may have changed after the upload.
     async fn fetch(&self, space: &Space, archive: Archive) -> Result<Bytes, Error> {
-        let bucket_first = self.belongs_in_bucket(&archive);
+        let bucket_first = self.belongs_in_bucket(archive.size);
         let mut errors = Vec::new();
         for from_bucket in [bucket_first, !bucket_first] {
             let fetched = if from_bucket {
                 self.fetch_from_bucket(space, archive).await
             } else {
-                self.fetch_from_peers(space, archive).await
+                self.fetch_from_peers(Item::Archive(space, archive)).await
             };
             match fetched {
                 Ok(bytes) => return Ok(bytes),
@@ -139,6 +132,6 @@ impl Packages {
             .objects
             .get(None, bucket, &key, None, archive.size)
             .await?;
-        self.verify(bytes, archive).await
+        self.verify(bytes, archive.sha256).await
     }
 }

@@ -11,16 +11,16 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use peer_requests::{Handlers, PeerRequest, Problem, Raw};
 use protocol::image::{Blob, StoredImage};
-use protocol::package::Archive;
+use protocol::package::{Archive, Digest};
 use protocol::{NodeId, Space};
 
 use super::blobs::blob_name;
 use super::{Packages, file_name};
-use crate::Error;
 use crate::requests::{
-    CanExportImage, CopyArchive, CopyImage, Export, ExportCachedImage, ExportImage, ImageRecord,
-    ReadArchive, ReadBlob, ReadManifest,
+    CanExportImage, CopyArchive, CopyImage, CopyJobBlob, Export, ExportCachedImage, ExportImage,
+    FindJobBlobs, ImageRecord, ReadArchive, ReadBlob, ReadJobBlob, ReadManifest,
 };
+use crate::{Error, JobBlob};
 
 pub(super) const PIECE_BYTES_MAX: u64 = 2 << 20;
 
@@ -29,6 +29,17 @@ pub(super) const PIECE_BYTES_MAX: u64 = 2 << 20;
 pub(super) enum Item<'a> {
     Archive(&'a Space, Archive),
     Blob(Option<&'a Space>, Blob),
+    JobBlob(&'a JobBlob),
+}
+
+impl Item<'_> {
+    fn digest_and_size(self) -> (Digest, u64) {
+        match self {
+            Self::Archive(_, archive) => (archive.sha256, archive.size),
+            Self::Blob(_, blob) => (blob.sha256, blob.size),
+            Self::JobBlob(blob) => (blob.sha256, blob.size),
+        }
+    }
 }
 
 /// The peers that have a file, fastest responder first.
@@ -55,7 +66,7 @@ impl Holders {
 }
 
 impl Packages {
-    /// Lets the blob store respond to peers. Copies and exports continue if the peer stops waiting.
+    /// Lets the blob store respond to peers. Copies of code and exports continue if the peer stops waiting.
     pub fn add_handlers(&self, handlers: &Handlers) {
         handlers
             .of(&self.0)
@@ -76,6 +87,17 @@ impl Packages {
                 Self(shared)
                     .read_own_piece(path, request.offset, request.len)
                     .await
+            })
+            .on(|shared, ReadJobBlob { id, offset, len }| async move {
+                let path = shared.jobs.path(id);
+                Self(shared).read_own_piece(path, offset, len).await
+            })
+            .on(|shared, CopyJobBlob(blob)| async move {
+                problem(Self(shared).job_blobs().copy(&blob).await)
+            })
+            .try_on(|shared, FindJobBlobs(ids)| async move {
+                let found = Self(shared).job_blobs().find(ids).await;
+                found.map_err(|error| error.to_string())
             })
             .on(|shared, CopyArchive { space, archive }| async move {
                 let this = Self(Arc::clone(&shared));
@@ -205,15 +227,11 @@ impl Packages {
     }
 
     /// Tries the peers that have a copy, fastest responder first.
-    pub(super) async fn fetch_from_peers(
-        &self,
-        space: &Space,
-        archive: Archive,
-    ) -> Result<Bytes, Error> {
-        let mut holders = self.probe_peers(Item::Archive(space, archive));
+    pub(super) async fn fetch_from_peers(&self, item: Item<'_>) -> Result<Bytes, Error> {
+        let mut holders = self.probe_peers(item);
         let mut last_error = None;
         while let Some(peer) = holders.next().await {
-            match self.fetch_from(&peer, space, archive).await {
+            match self.fetch_from(&peer, item).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => last_error = Some(error),
             }
@@ -221,19 +239,14 @@ impl Packages {
         Err(last_error.unwrap_or(Error::Unavailable(holders.why_missing)))
     }
 
-    async fn fetch_from(
-        &self,
-        peer: &NodeId,
-        space: &Space,
-        archive: Archive,
-    ) -> Result<Bytes, Error> {
+    async fn fetch_from(&self, peer: &NodeId, item: Item<'_>) -> Result<Bytes, Error> {
+        let (sha256, size) = item.digest_and_size();
         let mut bytes = Vec::new();
-        while (bytes.len() as u64) < archive.size {
-            let item = Item::Archive(space, archive);
+        while (bytes.len() as u64) < size {
             let piece = self.read_piece(peer, item, bytes.len() as u64, PIECE_BYTES_MAX);
             bytes.extend_from_slice(&piece.await?);
         }
-        self.verify(bytes.into(), archive).await
+        self.verify(bytes.into(), sha256).await
     }
 
     pub(super) async fn read_piece(
@@ -272,6 +285,10 @@ impl Packages {
                         len,
                     },
                 )
+            }
+            Item::JobBlob(blob) => {
+                let id = blob.id;
+                peers.ask(peer, &ReadJobBlob { id, offset, len })
             }
             Item::Blob(space, blob) => {
                 let space = space.cloned();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use protocol::package::LayerVersion;
 use protocol::workflow::ARCHIVES_PREFIX;
 use protocol::{Function, PublishedVersion, Record, Space};
@@ -38,10 +38,12 @@ struct InUse {
 }
 
 impl Packages {
-    /// Sweeps until it is dropped. Archives do not wait for images, whose copies can take long.
+    /// Sweeps until it is dropped. The kinds of content do not wait for each other, because copies can take long.
     pub async fn run_maintenance(self) {
         let archives = Box::pin(self.maintain_archives());
-        join(archives, Box::pin(self.maintain_images())).await;
+        let images = Box::pin(self.maintain_images());
+        let job_blobs = self.job_blobs();
+        join3(archives, images, Box::pin(job_blobs.run_maintenance())).await;
     }
 
     async fn maintain_archives(&self) {

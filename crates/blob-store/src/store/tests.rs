@@ -393,14 +393,14 @@ async fn archive_is_not_reported_as_lost_while_a_peer_does_not_respond() {
     node.connect(Some(&empty));
     let error = node
         .packages
-        .fetch_from_peers(&space, archive)
+        .fetch_from_peers(peers::Item::Archive(&space, archive))
         .await
         .unwrap_err();
     assert_eq!(error.to_string(), "no live peer has it");
     node.connect(None);
     let error = node
         .packages
-        .fetch_from_peers(&space, archive)
+        .fetch_from_peers(peers::Item::Archive(&space, archive))
         .await
         .unwrap_err();
     assert_eq!(

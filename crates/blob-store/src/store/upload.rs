@@ -129,7 +129,7 @@ impl Packages {
         Ok(ArchiveRecord {
             space,
             archive,
-            in_bucket: self.belongs_in_bucket(&archive),
+            in_bucket: self.belongs_in_bucket(archive.size),
             deleting: false,
         })
     }

@@ -293,6 +293,7 @@ impl Api {
     async fn exchange(&self, call: Box<Request>) -> Result<ApiResponse, Failure> {
         let limit = self.timeout.unwrap_or(call.timeout);
         let method = call.method.clone();
+        let is_repeatable = call.is_repeatable;
         let exchange = async {
             let response = self.send(call).await?;
             self.read(response, &method).await
@@ -301,7 +302,7 @@ impl Api {
             Ok(response) => response,
             Err(_) => {
                 let failure = self.no_response_within(limit);
-                if method == Method::GET {
+                if is_repeatable {
                     // A frozen node accepts connections, and would hold up every later command.
                     self.nodes.demote(self.endpoint, &self.base());
                 }

@@ -145,7 +145,12 @@ pub(crate) fn ctrl_c() -> impl Future<Output = ()> {
 
 /// A progress bar for many requests, if standard error is a terminal.
 pub(crate) fn progress_bar(label: &'static str, count: usize, is_watched: bool) -> ProgressBar {
-    if !is_watched || count <= QUIET_COUNT_MAX {
+    counting_bar(label, count, is_watched && count > QUIET_COUNT_MAX)
+}
+
+/// A progress bar that counts up to `count`.
+pub(crate) fn counting_bar(label: &'static str, count: usize, is_visible: bool) -> ProgressBar {
+    if !is_visible {
         return ProgressBar::hidden();
     }
     let style = ProgressStyle::with_template("{msg}: {pos} of {len} [{bar:40}] {eta} left");

@@ -153,7 +153,7 @@ fn slow_row(call: CallSummary) -> [String; 11] {
     ]
 }
 
-fn format_micros(micros: u64) -> String {
+pub(crate) fn format_micros(micros: u64) -> String {
     format!("{}.{}ms", micros / 1_000, micros % 1_000 / 100)
 }
 

@@ -5,9 +5,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Args, Subcommand};
 use protocol::destination::Content;
 use protocol::execution::Status;
+use protocol::time::unix_ms;
 use protocol::{Execution, ExecutionId, FunctionId, api};
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use url::form_urlencoded;
 
 use crate::api::{Api, ApiResponse, paths};
@@ -24,6 +26,7 @@ mod each;
 mod events;
 mod filter;
 mod reference;
+pub(crate) mod result;
 mod resume;
 mod retry;
 mod show_event;
@@ -53,13 +56,13 @@ pub enum ExecutionCommand {
     /// Print an execution as JSON: its attempts, its result and, after a failure, its payload
     Get(ExecutionArgs),
 
-    /// Print the state of an execution or a queued event and, for a workflow, its steps, waits and callbacks
+    /// Print the state of an execution or a queued event, with a job's progress and attempts, or a workflow's steps
     Show(ShowArgs),
 
     /// Show an execution's logs; for a workflow, the logs of its last 100 invocations
     Logs(ExecutionArgs),
 
-    /// Wait for an execution to finish and print its result; exits with 1 unless it succeeded
+    /// Wait for an execution to finish and print its whole result; exits with 1 unless it succeeded
     Wait(WaitArgs),
 
     /// Cancel executions that are waiting or running, and events that wait in groups
@@ -123,6 +126,10 @@ pub struct ListArgs {
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<StatusFilter>,
 
+    /// Show only executions that are waiting for their start time, or only the others with `--delayed=false`
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", conflicts_with = "events")]
+    delayed: Option<bool>,
+
     /// Show executions accepted within this period, such as `1h`
     #[arg(long, value_name = "DURATION", value_parser = options::duration)]
     since: Option<Duration>,
@@ -173,6 +180,9 @@ impl ListArgs {
         if let Some(StatusFilter { status, .. }) = self.status {
             wanted.push_str(&format!("&status={status}"));
         }
+        if let Some(is_delayed) = self.delayed {
+            wanted.push_str(&format!("&delayed={is_delayed}"));
+        }
         if let Some(since) = self.since {
             let moment = SystemTime::now().checked_sub(since).unwrap_or(UNIX_EPOCH);
             let since_1970 = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -181,22 +191,34 @@ impl ListArgs {
         wanted
     }
 
-    /// Whether the status filter includes events in groups, which count as queued.
+    /// Applies the filters that a node does not. Version 0.2 ignores `delayed`, and `cancel` would then select too much.
+    fn accepts(&self, execution: &Execution) -> bool {
+        let only_waiting = self.status.is_some_and(|filter| filter.is_waiting);
+        (!only_waiting || shown_status(execution) == WAITING)
+            && self
+                .delayed
+                .is_none_or(|wanted| wanted == delayed_until(execution).is_some())
+    }
+
+    /// Whether the filters include events in groups, which count as queued.
     fn may_match_events(&self) -> bool {
         self.search.is_none()
+            && self.delayed.is_none()
             && self
                 .status
                 .is_none_or(|wanted| wanted.status == Status::Queued)
     }
 }
 
-/// The result and the payload of an execution, if it has them.
+/// The result, the payload and the progress of an execution, if it has them.
 #[derive(Deserialize)]
 struct ExecutionContent {
     #[serde(default)]
     result: Option<api::ExecutionResult>,
     #[serde(default)]
     payload: Option<Content>,
+    #[serde(default)]
+    progress: Option<Box<RawValue>>,
 }
 
 pub(crate) async fn run(
@@ -250,12 +272,9 @@ pub(crate) async fn running(
 ) -> Result<Vec<Execution>, Failure> {
     let running = ListArgs {
         function: Some(function.clone()),
-        group: None,
         status: Some(Status::Running.into()),
-        since: None,
         limit: PAGE_LEN,
-        events: false,
-        search: None,
+        ..ListArgs::default()
     };
     all(api, options, &running).await
 }
@@ -282,7 +301,8 @@ pub(crate) fn print_result(
     Ok(())
 }
 
-/// Returns the status to display, which is `waiting` for a suspended workflow.
+/// Returns the status to display, which is `waiting` for a suspended workflow, and `cancelling` for a job that is
+/// being stopped.
 pub(crate) fn shown_status(execution: &Execution) -> &'static str {
     let is_waiting = execution
         .workflow
@@ -290,9 +310,20 @@ pub(crate) fn shown_status(execution: &Execution) -> &'static str {
         .is_some_and(|workflow| workflow.is_waiting);
     if is_waiting {
         WAITING
+    } else if execution.is_cancelling() {
+        "cancelling"
     } else {
         execution.status.as_str()
     }
+}
+
+/// The formatted start time of an execution that is still waiting for it.
+fn delayed_until(execution: &Execution) -> Option<String> {
+    let is_delayed = execution.is_delayed(unix_ms(SystemTime::now()));
+    execution
+        .not_before_ms
+        .filter(|_| is_delayed)
+        .map(format_time)
 }
 
 /// Sends a request for one execution.
@@ -340,6 +371,7 @@ async fn list(
             || args.group.is_some()
             || args.search.is_some()
             || args.status.is_some()
+            || args.delayed.is_some()
             || args.since.is_some();
         let suffix = if is_filtered {
             " match the filters"
@@ -371,6 +403,7 @@ fn print_list(
         let status = shown_status(&execution);
         let id = execution.id.to_string();
         let error = execution.last_error().map(|error| error.code.clone());
+        let delay = delayed_until(&execution).map(|time| format!("delayed until {time}"));
         let workflow = execution.workflow;
         // A workflow is invoked again after each wait, and those invocations are not retries.
         let attempts = workflow.is_none().then_some(execution.attempts_made);
@@ -389,7 +422,7 @@ fn print_list(
             attempts.map(|count| count.to_string()).unwrap_or_default(),
             node.unwrap_or_default(),
             error.unwrap_or_default(),
-            kind.unwrap_or_default(),
+            Vec::from_iter(kind.into_iter().chain(delay)).join(", "),
         ]
     });
     let heading = [
@@ -411,10 +444,8 @@ async fn all(api: &Api, options: &Options, args: &ListArgs) -> Result<Vec<Execut
         let from = after.map_or_default(|id| format!("&after={id}"));
         let query = format!("limit={limit}{wanted}{from}");
         let page = api.fetch(path.get().query(&query)).await?;
-        let only_waiting = args.status.is_some_and(|filter| filter.is_waiting);
         let listed = page.executions.into_iter();
-        found
-            .extend(listed.filter(|execution| !only_waiting || shown_status(execution) == WAITING));
+        found.extend(listed.filter(|execution| args.accepts(execution)));
         match page.next {
             Some(next) => after = Some(next),
             None => break,

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use reqwest::header::ETAG;
+use protocol::api::ScheduleRun;
+use reqwest::header::{ETAG, HeaderValue};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::api::{Api, paths};
+use crate::bulk;
 use crate::console::Console;
 use crate::failure::Failure;
+use crate::function::invoke;
 use crate::options::Options;
 use crate::records::{self, List, text};
 
@@ -30,6 +33,9 @@ pub enum ScheduleCommand {
     /// Print a schedule as JSON, with its next and last run
     Get(ScheduleArgs),
 
+    /// Run a schedule now, even if it is disabled; its next run is not affected
+    Run(RunArgs),
+
     /// Enable a schedule; runs missed while it was disabled are skipped
     Enable(ScheduleArgs),
 
@@ -48,6 +54,17 @@ pub struct ScheduleArgs {
     id: String,
 }
 
+#[derive(Debug, Clone, Args)]
+pub struct RunArgs {
+    /// ID of the schedule
+    #[arg(value_name = "ID")]
+    id: String,
+
+    /// Deduplicate by this key, so that rerunning the command starts only one run
+    #[arg(long, value_name = "KEY", value_parser = invoke::key)]
+    idempotency_key: Option<HeaderValue>,
+}
+
 pub(crate) async fn run(
     options: &Options,
     command: &ScheduleCommand,
@@ -60,6 +77,7 @@ pub(crate) async fn run(
             let path = paths::schedule(&options.space, &args.id);
             records::get(options, path.get(), console).await
         }
+        ScheduleCommand::Run(args) => Box::pin(run_now(options, args, console)).await,
         ScheduleCommand::Enable(args) => set_enabled(options, &args.id, true, console).await,
         ScheduleCommand::Disable(args) => set_enabled(options, &args.id, false, console).await,
         ScheduleCommand::Delete(args) => {
@@ -107,6 +125,39 @@ fn row(record: &Value) -> [String; 6] {
         text(&last["slot"]),
         text(&last["node"]),
     ]
+}
+
+async fn run_now(
+    options: &Options,
+    args: &RunArgs,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let api = Api::config(options)?;
+    let space = &options.space;
+    let id = &args.id;
+    let random_key = || HeaderValue::from(rand::random::<u64>());
+    let key = args.idempotency_key.clone().unwrap_or_else(random_key);
+    let path = paths::run_schedule(space, id);
+    let call = || path.post().header("idempotency-key", &key).repeatable();
+    let repeat_hint = format!(
+        "to try again without starting a second run, add --idempotency-key {}",
+        key.to_str().unwrap_or_default()
+    );
+    let response = match bulk::call_with_retries(&api, call).await {
+        Ok(response) if response.status.is_server_error() => {
+            Err(response.failure().hint(repeat_hint))
+        }
+        Ok(response) => response.accept(),
+        Err(failure) => Err(failure.hint(repeat_hint)),
+    }?;
+    let run: ScheduleRun = response.json()?;
+    let verb = if run.already_started {
+        "already started"
+    } else {
+        "started"
+    };
+    let message = format!("{verb} {id} in space {space}, as event {}", run.event_id);
+    records::confirm(options, &response, &message, console)
 }
 
 /// Reads the record, changes `enabled` and writes it back, unless somebody else has changed it meanwhile.

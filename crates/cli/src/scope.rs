@@ -38,6 +38,7 @@ const COMMANDS: [(SpaceUse, &[&str]); 4] = [
         "execution list", "execution get", "execution wait", "execution cancel", "execution retry", "execution resume",
         "execution show", "execution logs", "execution complete", "execution fail", "execution heartbeat", "execution delete",
         "schedule create", "schedule list", "schedule get", "schedule enable", "schedule disable", "schedule delete",
+        "schedule run",
         "domain add", "domain list", "domain remove",
         "certificate list", "certificate upload", "certificate remove", "certificate retry",
         "image list", "image delete", "calls", "run", "exec", "proxy", "secret import", "secret restore",

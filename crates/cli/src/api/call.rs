@@ -24,6 +24,8 @@ pub(crate) struct Call<T = Value>(pub(super) Box<Request>, PhantomData<fn() -> T
 /// A [`Call`] without its response type, so that the transport code is compiled only once.
 pub(super) struct Request {
     pub(super) method: Method,
+    /// Whether another node may receive the request after one that may have carried it out.
+    pub(super) is_repeatable: bool,
     path: ApiPath,
     query: String,
     pub(super) headers: Vec<(&'static str, HeaderValue)>,
@@ -74,6 +76,7 @@ impl<T> ApiPath<T> {
 
     pub(crate) fn method(&self, method: Method) -> Call<T> {
         let request = Request {
+            is_repeatable: method == Method::GET,
             method,
             path: ApiPath {
                 escaped: self.escaped.clone(),
@@ -134,6 +137,12 @@ impl<T> Call<T> {
 
     pub(crate) fn header(mut self, name: &'static str, value: &HeaderValue) -> Self {
         self.0.headers.push((name, value.clone()));
+        self
+    }
+
+    /// Marks a request that has no second effect, so that it fails over like a `GET`.
+    pub(crate) fn repeatable(mut self) -> Self {
+        self.0.is_repeatable = true;
         self
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use reqwest::Response;
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Method, Response};
 use url::Url;
 
 use super::{Api, Endpoint, Request, WARNING, is_loopback, paths, token};
@@ -117,7 +117,7 @@ impl Api {
                     return Ok(response);
                 }
                 // Only these are safe to retry: the node may already have executed any other request.
-                Err(error) if error.is_connect() || call.method == Method::GET => {
+                Err(error) if error.is_connect() || call.is_repeatable => {
                     self.nodes.demote(self.endpoint, base);
                     failures.push(self.unreachable(base, &error));
                 }

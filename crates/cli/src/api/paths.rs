@@ -133,6 +133,8 @@ paths! {
 
     executions(space: &Space) -> api::Executions = space(space) / "executions";
     execution(space: &Space, id: ExecutionId) -> Execution = executions(space) / id;
+    execution_result(space: &Space, id: ExecutionId) = execution(space, id) / "result";
+    execution_results(space: &Space) = executions(space) / "results";
     timeline(space: &Space, id: ExecutionId) -> Timeline = execution(space, id) / "operations";
     retry_execution(space: &Space, id: ExecutionId) -> Retried = execution(space, id) / "retry";
     delete_execution(space: &Space, id: ExecutionId) = execution(space, id) / "delete";
@@ -157,6 +159,7 @@ paths! {
     event_type(space: &Space, name: &str) = event_types(space) / name;
     schedules(space: &Space) = space(space) / "schedules";
     schedule(space: &Space, id: &str) = schedules(space) / id;
+    run_schedule(space: &Space, id: &str) -> api::ScheduleRun = schedule(space, id) / "run";
     secrets(space: &Space) = space(space) / "secrets";
     secret(space: &Space, name: &str) = secrets(space) / name;
     restore_secret(space: &Space, name: &str) = secret(space, name) / "restore";

@@ -36,6 +36,10 @@ pub(crate) struct ApiResponse {
 }
 
 impl ApiResponse {
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.body
+    }
+
     /// The body as text, with U+FFFD for invalid UTF-8.
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()

@@ -39,6 +39,11 @@ pub struct CancelArgs {
     #[command(flatten)]
     filter: FilterArgs,
 
+    /// Select only executions that are waiting for their start time, or only the others with `--delayed=false`
+    /// (requires --all)
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", conflicts_with_all = ["named", "events"])]
+    delayed: Option<bool>,
+
     /// Confirm --all; without this flag, the matching executions are only counted
     #[arg(long, conflicts_with = "named")]
     yes: bool,
@@ -88,9 +93,10 @@ async fn cancel_all(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let space = &options.space;
-    let filter = args.filter.to_list();
+    let filter_args = args.filter.with_delayed(args.delayed);
+    let filter = filter_args.to_list();
     let statuses = if args.events { &[][..] } else { &UNFINISHED };
-    let found = args.filter.find(api, options, statuses, true).await?;
+    let found = filter_args.find(api, options, statuses, true).await?;
     let mut waiting = Vec::new();
     if filter.may_match_events() {
         waiting = events::find(api, options, &filter).await?;

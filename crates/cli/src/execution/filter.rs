@@ -42,6 +42,10 @@ pub(super) struct FilterArgs {
     /// List the matching executions without changing them (requires --all)
     #[arg(long, conflicts_with = "named")]
     pub(super) dry_run: bool,
+
+    /// Set by `cancel`, the only command that can act on a delayed execution.
+    #[arg(skip)]
+    delayed: Option<bool>,
 }
 
 impl FilterArgs {
@@ -87,6 +91,14 @@ impl FilterArgs {
         Ok(found)
     }
 
+    /// The same filters, limited to the executions that are or are not delayed.
+    pub(super) fn with_delayed(&self, delayed: Option<bool>) -> Self {
+        Self {
+            delayed,
+            ..self.clone()
+        }
+    }
+
     /// The same filters for a listing without a limit.
     pub(super) fn to_list(&self) -> ListArgs {
         ListArgs {
@@ -94,6 +106,7 @@ impl FilterArgs {
             function: self.function.clone(),
             group: self.group.clone(),
             status: self.status,
+            delayed: self.delayed,
             since: self.since,
             limit: usize::MAX,
             events: false,

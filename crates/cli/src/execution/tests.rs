@@ -2,6 +2,7 @@ use crate::testing::{Server, check_ok, parse};
 
 mod filters;
 mod groups;
+mod results;
 mod workflows;
 
 const ID: &str = "01935b9e-7c1a-7000-8000-000000000001";
@@ -40,14 +41,15 @@ fn an_invocation_is_queued_and_its_execution_named() {
 }
 
 #[test]
-fn wait_polls_until_the_end_and_prints_the_result() {
+fn wait_lets_the_node_wait_and_prints_the_result() {
     let running = execution("running", "");
     let succeeded = succeeded();
     let server = Server::new(&[("200 OK", &[], &running), ("200 OK", &[], &succeeded)]);
     check_ok(&server.run(&format!("execution wait {ID}")), "six\n");
     let lines = server.requests().into_iter().map(|sent| sent.line);
-    let expected = format!("GET /v1/spaces/default/executions/{ID}");
-    assert_eq!(lines.collect::<Vec<_>>(), [&*expected, &*expected]);
+    let expected =
+        [0, 30_000].map(|millis| format!("GET /v1/spaces/default/executions/{ID}?wait={millis}ms"));
+    assert_eq!(lines.collect::<Vec<_>>(), expected);
     let server = Server::new(&[("200 OK", &[], &failed())]);
     let outcome = server.run(&format!("execution wait {ID}"));
     let told = format!("hearth: execution {ID} is failed: exit code 1 (function_failed)\n");
@@ -133,6 +135,27 @@ fn get_prints_the_payload_and_the_retries() {
     let server = Server::new(&[("200 OK", &[], &body)]);
     let outcome = server.run(&format!("execution get {ID}"));
     check_ok(&outcome, &format!("{body}\n"));
+}
+
+#[test]
+fn show_prints_progress_attempts_and_phases() {
+    let body = execution(
+        "running",
+        r#","progress":{"done":12,"id":12345678901234567890}"#,
+    );
+    let body = body.replace(
+        r#""startedAtMs":1"#,
+        r#""startedAtMs":1,"start":"cold","phases":{"queue":1500,"run":20000}"#,
+    );
+    let server = Server::new(&[("200 OK", &[], &body)]);
+    let outcome = server.run(&format!("execution show {ID}"));
+    let printed = Vec::from_iter(outcome.out.split_whitespace()).join(" ");
+    for expected in [
+        r#"progress: {"done":12,"id":12345678901234567890}"#,
+        "2 n2 1970-01-01T00:00:00Z - cold queue 1.5ms, run 20.0ms -",
+    ] {
+        assert!(printed.contains(expected), "{expected}: {outcome:?}");
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `hearth execution show` and `logs`: what a workflow has done, and what it waits for.
+//! `hearth execution show` and `logs`: what a job or a workflow has done, and what it waits for.
 
 use std::collections::HashMap;
 
@@ -7,8 +7,11 @@ use protocol::workflow::{OperationType, Timeline, TimelineOperation, Workflow};
 use protocol::{Execution, ExecutionId, InvocationId};
 use reqwest::Method;
 
-use super::{ExecutionContent, accept, format_time, request_execution, resume, shown_status};
+use super::{
+    ExecutionContent, accept, delayed_until, format_time, request_execution, resume, shown_status,
+};
 use crate::api::{Api, paths};
+use crate::calls::format_micros;
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::function::invoke::space_option;
@@ -47,7 +50,7 @@ fn name(operation: &TimelineOperation) -> String {
     one_line(operation.name.as_deref().unwrap_or(&operation.id))
 }
 
-/// Prints the state of an execution, and the timeline of a workflow.
+/// Prints the state of an execution, and the attempts of a job or the timeline of a workflow.
 pub(super) async fn show(
     api: &Api,
     options: &Options,
@@ -76,6 +79,9 @@ pub(super) async fn show(
         console.text(&format!(
             "paused: its function is paused since {since}; it waits for `hearth function resume {function}{space}`"
         ))?;
+    }
+    if !execution.attempts.is_empty() {
+        console.text(&format!("\n{}", attempts(&execution)))?;
     }
     if let Some(timeline) = timeline.filter(|_| !lacks_details(&execution)) {
         console.text(&format!(
@@ -182,7 +188,15 @@ fn summary(execution: &Execution, content: &ExecutionContent) -> String {
                 .map(|group| cut(group, ERROR_CHARS_MAX)),
         ),
         ("status", Some(shown_status(execution).to_owned())),
+        (
+            "progress",
+            content
+                .progress
+                .as_ref()
+                .map(|value| cut(value.get(), ERROR_CHARS_MAX)),
+        ),
         ("accepted", Some(format_time(execution.accepted_at_ms))),
+        ("delayed until", delayed_until(execution)),
         (
             "attempts",
             (was_retried || execution.is_in_backoff()).then(|| execution.attempts_made.to_string()),
@@ -230,6 +244,34 @@ fn describe_move(workflow: &Workflow) -> Option<String> {
     }
     let why = workflow.move_error.as_deref()?;
     Some(format!("rejected: {}", cut(why, ERROR_CHARS_MAX)))
+}
+
+/// A row for each attempt that the record keeps.
+fn attempts(execution: &Execution) -> String {
+    let made = execution.attempts_made as usize;
+    let first = made.saturating_sub(execution.attempts.len()) + 1;
+    let rows = (first..).zip(&execution.attempts).map(|(number, attempt)| {
+        let phases = attempt.phases.named();
+        let phases = phases.map(|(name, micros)| format!("{name} {}", format_micros(micros)));
+        [
+            number.to_string(),
+            attempt.node.clone(),
+            format_time(attempt.started_at_ms),
+            attempt.ended_at_ms.map_or_default(format_time),
+            attempt
+                .start
+                .map_or_default(|start| start.as_str().to_owned()),
+            Vec::from_iter(phases).join(", "),
+            attempt
+                .error
+                .as_ref()
+                .map_or_default(|error| one_line(&error.message)),
+        ]
+    });
+    let heading = [
+        "ATTEMPT", "NODE", "STARTED", "ENDED", "START", "PHASES", "ERROR",
+    ];
+    table(heading, rows)
 }
 
 /// A row for each operation, indented below its context, and one for each failed attempt.

@@ -1,5 +1,6 @@
 //! `hearth function invoke`.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use crate::failure::{Exit, Failure};
 use crate::options::{self, Options};
 
 mod batch;
+mod map;
 
 const NEW_KEY_HINT: &str = "to run the invocation again, give it a new idempotency key";
 
@@ -54,8 +56,10 @@ Examples:
   # Queue up to 1,000 invocations, with lines such as
   # {\"payload\": 7, \"idempotency_key\": \"order-7\"}.
   hearth function invoke report --async --batch orders.jsonl
+  # Run any number of invocations as jobs, and print their results in order.
+  hearth function invoke embed --batch documents.jsonl > vectors.jsonl
 
-A string result is printed without quotes, any other result as JSON.
+A string result is printed without quotes, any other result as JSON. With --batch, each result is one line of JSON, and a failed invocation prints null. Jobs that are already queued keep running if the command exits.
 
 Without --async, the command waits for a workflow for at most 15 minutes. The workflow keeps running if the command exits.
 
@@ -108,15 +112,19 @@ pub struct InvokeArgs {
     #[arg(long, value_name = "NAME", requires = "is_async")]
     group: Option<String>,
 
-    /// File with up to 1,000 invocations, `-` for standard input. Each line is a JSON object with any of `payload`,
-    /// `idempotency_key`, `delay_seconds`, `not_before_ms`, `callback` and `group`
+    /// Run a job for each line of this file, or `-` for standard input, and print the results in order; with --async,
+    /// only queue up to 1,000 jobs. Each line is a JSON object with any of `payload`, `idempotency_key`,
+    /// `delay_seconds`, `not_before_ms`, `callback` and `group`
     #[arg(
         long,
         value_name = "FILE",
-        requires = "is_async",
         conflicts_with_all = ["payload", "payload_file", "idempotency_key", "delay", "callback", "group", "verbose"]
     )]
     batch: Option<PathBuf>,
+
+    /// Maximum number of jobs of a batch that are queued but not yet printed [default: 1000]
+    #[arg(long, value_name = "N", requires = "batch", conflicts_with_all = ["is_async", "payload", "payload_file", "verbose"])]
+    in_flight: Option<NonZeroUsize>,
 }
 
 /// A function and optionally a version or alias, and the text that the user typed.
@@ -167,7 +175,15 @@ pub(crate) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     if let Some(path) = &args.batch {
-        return Box::pin(batch::run(options, &args.function, path, console)).await;
+        if args.is_async {
+            return Box::pin(batch::run(options, &args.function, path, console)).await;
+        }
+        let (lines, items) = batch::parse(&console.read_large(path)?, &shown(path), usize::MAX)?;
+        let items = lines.into_iter().zip(items).collect();
+        let in_flight = args
+            .in_flight
+            .map_or(api::RESULT_IDS_MAX, NonZeroUsize::get);
+        return Box::pin(map::run(options, &args.function, items, in_flight, console)).await;
     }
     let payload = payload(args, console)?;
     let body = Body {
@@ -267,7 +283,7 @@ pub(crate) fn print(result: &RawValue, console: &mut Console<'_>) -> Result<(), 
     Ok(())
 }
 
-fn key(text: &str) -> Result<HeaderValue, String> {
+pub(crate) fn key(text: &str) -> Result<HeaderValue, String> {
     let value = HeaderValue::from_str(text).ok();
     let value = value.filter(|_| text.is_ascii() && (1..=255).contains(&text.len()));
     value.ok_or_else(|| "expected 1 to 255 visible ASCII characters".to_owned())

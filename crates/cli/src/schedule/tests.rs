@@ -175,3 +175,33 @@ fn a_schedule_is_disabled_as_it_was_read() {
         request.body
     );
 }
+
+#[test]
+fn run_is_repeated_with_the_same_key() {
+    let unavailable = ["x-hearth-error: store_unavailable;store"];
+    let server = Server::new(&[
+        ("503 Service Unavailable", &unavailable, "{}"),
+        (
+            "202 Accepted",
+            &[],
+            r#"{"eventId":"e","alreadyStarted":true}"#,
+        ),
+    ]);
+    let expected = "already started nightly in space default, as event e\n";
+    check_ok(&server.run("schedule run nightly"), expected);
+    let requests = server.requests();
+    assert_eq!(
+        requests[0].line,
+        "POST /v1/spaces/default/schedules/nightly/run"
+    );
+    assert!(requests[0].header("idempotency-key").is_some());
+    assert_eq!(requests[0], requests[1]);
+
+    let server = Server::new(&[("502 Bad Gateway", &[], "")]);
+    let outcome = server.run("schedule run nightly --idempotency-key k");
+    assert_eq!(outcome.code, 1);
+    assert!(
+        outcome.err.contains("add --idempotency-key k"),
+        "{outcome:?}"
+    );
+}

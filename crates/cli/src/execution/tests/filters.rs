@@ -107,11 +107,13 @@ fn pending_move_is_neither_resumed_nor_an_end() {
     assert!(outcome.out.contains("waits for the check"), "{outcome:?}");
 
     moving["workflow"]["isMoving"] = json!(true);
+    let mut succeeded = workflow(1, "succeeded");
+    succeeded["result"] = json!({"status": 200, "bytes": 1, "value": 7});
     let server = Server::new(&[
         ("200 OK", &[], &moving.to_string()),
-        ("200 OK", &[], &workflow(1, "succeeded").to_string()),
+        ("200 OK", &[], &succeeded.to_string()),
     ]);
-    check_ok(&server.run(&format!("execution wait {id}")), "");
+    check_ok(&server.run(&format!("execution wait {id}")), "7\n");
 }
 
 #[test]
@@ -218,4 +220,27 @@ fn failed_workflow_points_to_resume() {
     let outcome = server.run("execution retry --all");
     check_ok(&outcome, "retried: 0\n");
     assert!(outcome.err.contains("execution resume"), "{outcome:?}");
+}
+
+/// The server ignores the parameter, as version 0.2 does.
+#[test]
+fn delayed_filter_selects_by_start_time() {
+    let mut delayed = job(1, "queued");
+    delayed["attemptsMade"] = json!(0);
+    delayed["notBeforeMs"] = json!(4_102_444_800_000_u64);
+    let server = Server::new(&[("200 OK", &[], &page(&[job(2, "queued"), delayed]))]);
+    for command in ["list", "cancel --all --dry-run"] {
+        let out = server.run(&format!("execution {command} --delayed")).out;
+        assert!(out.contains("delayed until 2100-01-01T00:00:00Z"), "{out}");
+        assert_eq!(out.lines().count(), 2, "{out}");
+        let out = server
+            .run(&format!("execution {command} --delayed=false"))
+            .out;
+        assert!(out.contains(&id(2)) && !out.contains(&id(1)), "{out}");
+    }
+    let requests = server.requests();
+    assert!(
+        requests.iter().all(|sent| sent.line.contains("&delayed=")),
+        "{requests:?}"
+    );
 }

@@ -21,7 +21,7 @@ pub(super) async fn run(
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     let file = shown(path);
-    let (lines, items) = parse(&console.read_large(path)?, &file)?;
+    let (lines, items) = parse(&console.read_large(path)?, &file, BATCH_ITEMS_MAX)?;
     let body = BatchRequest {
         function_name: function.text.clone(),
         space: Some(options.space.clone()),
@@ -74,7 +74,11 @@ pub(super) async fn run(
 }
 
 /// Parses a batch file into line numbers and their items.
-fn parse(text: &str, file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failure> {
+pub(super) fn parse(
+    text: &str,
+    file: &str,
+    len_max: usize,
+) -> Result<(Vec<usize>, Vec<BatchItem>), Failure> {
     let mut lines = Vec::new();
     let mut items = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -82,9 +86,11 @@ fn parse(text: &str, file: &str) -> Result<(Vec<usize>, Vec<BatchItem>), Failure
         if line.is_empty() {
             continue;
         }
-        if items.len() == BATCH_ITEMS_MAX {
-            let why = format!("{file} has more than {BATCH_ITEMS_MAX} invocations");
-            let hint = format!("split the file, for example with `split -l {BATCH_ITEMS_MAX}`");
+        if items.len() == len_max {
+            let why = format!("{file} has more than {len_max} invocations");
+            let hint = format!(
+                "split the file with `split -l {len_max}`, or leave out --async to wait for the results"
+            );
             return Err(Failure::usage(why).hint(hint));
         }
         let item = parse_line(line).map_err(|why| {
@@ -110,7 +116,7 @@ fn parse_line(line: &str) -> Result<BatchItem, String> {
 }
 
 /// Replaces the first `items[N]` in a message of the API with the line of that item.
-fn with_line(message: &str, lines: &[usize]) -> String {
+pub(super) fn with_line(message: &str, lines: &[usize]) -> String {
     let replaced = message.split_once("items[").and_then(|(before, rest)| {
         let (index, after) = rest.split_once(']')?;
         let line = lines.get(index.parse::<usize>().ok()?)?;
@@ -188,7 +194,7 @@ mod tests {
     #[test]
     fn invalid_file_is_refused_with_line_and_cause() {
         let refuses = |text: &str, expected: &str| {
-            let message = parse(text, "jobs").unwrap_err().message;
+            let message = parse(text, "jobs", BATCH_ITEMS_MAX).unwrap_err().message;
             assert!(message.contains(expected), "{message}");
         };
         refuses("\r\n", "jobs is empty");

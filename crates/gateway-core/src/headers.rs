@@ -53,7 +53,7 @@ const RATE_REMAINING: HeaderName = HeaderName::from_static("ratelimit-remaining"
 const RATE_RESET: HeaderName = HeaderName::from_static("ratelimit-reset");
 
 /// All headers that web pages of other origins may read.
-pub const EXPOSED: &str = "x-hearth-invocation, x-hearth-node, x-hearth-start, x-hearth-version, x-hearth-route, x-hearth-error, x-hearth-reason, x-hearth-field, x-hearth-outcome, x-hearth-exit-code, x-hearth-output-cut, x-hearth-missing-nodes, x-hearth-truncated, x-hearth-next, x-hearth-dropped, x-hearth-warning, server-timing, etag, location, preference-applied, retry-after, ratelimit-limit, ratelimit-remaining, ratelimit-reset";
+pub const EXPOSED: &str = "x-hearth-invocation, x-hearth-node, x-hearth-start, x-hearth-version, x-hearth-route, x-hearth-error, x-hearth-reason, x-hearth-field, x-hearth-outcome, x-hearth-exit-code, x-hearth-output-cut, x-hearth-missing-nodes, x-hearth-truncated, x-hearth-next, x-hearth-dropped, x-hearth-overlapping, x-hearth-warning, server-timing, etag, location, preference-applied, retry-after, ratelimit-limit, ratelimit-remaining, ratelimit-reset";
 
 /// Security headers for API responses. Browsers may display the body, but not run, frame or cache it.
 pub const OF_DOCUMENTS: [(HeaderName, HeaderValue); 4] = [

@@ -378,15 +378,18 @@ impl<'a> LineReader<'a> {
     }
 }
 
-/// Builds warnings from the headers that mark a response as incomplete.
+/// Builds warnings from the headers that mark a response as incomplete or imprecise.
 fn warnings(response: &Response, cursor: Option<&str>) -> Vec<String> {
     let header = |name: &str| header(response, name);
     let older = format!(
         "{OLDER_LINES}: narrow the search, or {}",
         continuation(cursor)
     );
+    let overlapping =
+        "some lines may come from other calls that ran in the same instance at the same time";
     let warnings = [
         header("x-hearth-truncated").map(|_| older),
+        header("x-hearth-overlapping").map(|_| overlapping.to_owned()),
         header("x-hearth-dropped").map(|count| format!("{count} lines could not be stored")),
         header("x-hearth-missing-nodes").map(|names| missing_nodes_warning(&names)),
     ];

@@ -35,7 +35,7 @@ pub(super) struct LogsQuery {
     /// Return the lines in the nodes' memory, then stream new ones. Cannot be combined with `untilMs`, `after` or `limit`.
     #[serde(default)]
     follow: bool,
-    /// Only lines that were written while this invocation ran.
+    /// Only lines of this invocation. If its program does not mark its lines, all that were written while it ran.
     invocation: Option<String>,
     /// Only lines containing this text, ignoring ASCII case.
     search: Option<String>,
@@ -53,7 +53,7 @@ pub(super) struct LogsQuery {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct SpaceLogsQuery {
-    /// Only lines that were written while this invocation ran.
+    /// Only lines of this invocation. If its program does not mark its lines, all that were written while it ran.
     invocation: Option<String>,
     /// Only lines containing this text, ignoring ASCII case.
     search: Option<String>,
@@ -125,6 +125,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<GatewayState>> {
             ("x-hearth-missing-nodes" = Option<String>, description = "The nodes whose lines are missing, in whole or in part, separated by commas"),
             ("x-hearth-truncated" = Option<String>, description = "`true` if older lines match too"),
             ("x-hearth-next" = Option<String>, description = "The cursor to pass as `after` for the older lines. Absent on the last page"),
+            ("x-hearth-overlapping" = Option<String>, description = "`true` if some lines may belong to calls that overlapped `invocation` in its instance"),
             ("x-hearth-dropped" = Option<String>, description = "The number of lines of that period that nodes could not store")
         )),
         (status = 404, description = "There is no such function", body = Errors),
@@ -189,6 +190,7 @@ pub(super) async fn read_function_logs(
             ("x-hearth-missing-nodes" = Option<String>, description = "The nodes whose lines are missing, in whole or in part, separated by commas"),
             ("x-hearth-truncated" = Option<String>, description = "`true` if older lines match too"),
             ("x-hearth-next" = Option<String>, description = "The cursor to pass as `after` for the older lines. Absent on the last page"),
+            ("x-hearth-overlapping" = Option<String>, description = "`true` if some lines may belong to calls that overlapped `invocation` in its instance"),
             ("x-hearth-dropped" = Option<String>, description = "The number of lines of that period that nodes could not store")
         )),
     ),
@@ -366,6 +368,7 @@ async fn has_kept_records(
 }
 
 async fn search(shared: &GatewayState, filter: Filter) -> Result<Response, Error> {
+    let is_of_one_call = filter.invocation.is_some();
     let found = shared.services()?.monitor.search_lines(filter).await;
     let mut body = Vec::new();
     for line in &found.records {
@@ -379,6 +382,9 @@ async fn search(shared: &GatewayState, filter: Filter) -> Result<Response, Error
             HeaderValue::try_from(next.to_string()).expect("a cursor has only digits and hyphens");
         fields.insert("x-hearth-next", next);
         fields.insert("x-hearth-truncated", HeaderValue::from_static("true"));
+    }
+    if is_of_one_call && found.records.iter().any(|line| line.invocations.len() > 1) {
+        fields.insert("x-hearth-overlapping", HeaderValue::from_static("true"));
     }
     if found.dropped > 0 {
         fields.insert("x-hearth-dropped", HeaderValue::from(found.dropped));

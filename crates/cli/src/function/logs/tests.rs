@@ -345,3 +345,12 @@ fn following_a_space_prints_new_lines() {
     let outcome = server.run("logs -f --tail 0");
     assert_eq!(outcome.out.matches(" web n1 ").count(), 2, "{outcome:?}");
 }
+
+#[test]
+fn lines_that_may_belong_to_other_calls_cause_a_warning() {
+    let stored = lines(&[(1, "n1", "a")]);
+    let server = Server::new(&[("200 OK", &["x-hearth-overlapping: true"], &stored)]);
+    let outcome = server.run("logs hello --invocation i1 --json");
+    check_ok(&outcome, &stored);
+    assert!(outcome.err.contains("from other calls"), "{outcome:?}");
+}

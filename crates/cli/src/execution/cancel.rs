@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use clap::Args;
 use protocol::execution::Status;
 use protocol::time::unix_ms;
-use protocol::{ExecutionId, Space, api};
+use protocol::{Execution, ExecutionId, Space, api};
 use reqwest::{Method, StatusCode};
 
 use super::each::{self, Done, Outcome, ReportLabels};
@@ -19,6 +19,7 @@ use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
 pub(super) const HELP: &str = "You can cancel executions that are accepted, queued, running or waiting. A cancelled execution cannot be retried or resumed. \
+ A running job keeps its status until its code has stopped. \
  --all also cancels the events that wait in the selected groups, and starts nothing in those groups while it works.";
 
 const LABELS: ReportLabels = ReportLabels {
@@ -82,6 +83,17 @@ pub(super) async fn run(
     };
     if options.json {
         return Ok(console.json(&response.text())?);
+    }
+    // The response for an event is not an execution.
+    if response
+        .json::<Execution>()
+        .is_ok_and(|job| job.is_cancelling())
+    {
+        writeln!(
+            console.err,
+            "the job's code is still running; `hearth execution wait {id}` waits until it has stopped"
+        )?;
+        return Ok(console.text(&format!("cancelling {id}"))?);
     }
     Ok(console.text(&format!("cancelled {id}"))?)
 }

@@ -168,6 +168,15 @@ fn show_names_the_earlier_and_the_later_retry() {
 }
 
 #[test]
+fn cancel_does_not_claim_the_end_of_a_job_that_still_runs() {
+    let cancelling = execution("running", r#","cancelRequestedAtMs":5"#);
+    let server = Server::new(&[("200 OK", &[], &cancelling)]);
+    let outcome = server.run(&format!("execution cancel {ID}"));
+    check_ok(&outcome, &format!("cancelling {ID}\n"));
+    assert!(outcome.err.contains("still running"), "{outcome:?}");
+}
+
+#[test]
 fn an_execution_is_cancelled_by_its_id() {
     let cancelled = execution("cancelled", "");
     let server = Server::new(&[("200 OK", &[], &cancelled)]);

@@ -24,6 +24,7 @@ mod secrets;
 mod serving;
 mod spreading;
 mod starts;
+mod stopped_jobs;
 mod streams;
 mod timeouts;
 mod waiting;

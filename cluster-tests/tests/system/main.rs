@@ -34,6 +34,7 @@ mod plugins;
 mod queue_replicas;
 mod restart;
 mod routing;
+mod running_jobs;
 mod runtimes;
 mod schedules;
 mod sdk;

@@ -50,16 +50,8 @@ impl Executions {
         let json = parse(report.json)?;
         let mut rejection = None;
         let changed = self.change(space, id, Duration::ZERO, |record| {
-            let now = now_ms();
-            let due_at_ms = record.admit_progress(report, now);
-            rejection = due_at_ms.as_ref().err().cloned();
-            record.progress = Some(Box::new(StoredProgress {
-                due_at_ms: due_at_ms.ok()?,
-                json: json.to_owned(),
-                at_ms: now,
-                attempt: report.attempt,
-            }));
-            Some(Vec::new())
+            rejection = record.set_progress(report, json, now_ms()).err();
+            rejection.is_none().then(Vec::new)
         });
         changed.await?.ok_or_else(|| not_found(space, id))?;
         rejection.map_or(Ok(()), |failure| Err(failure.into()))
@@ -67,8 +59,13 @@ impl Executions {
 }
 
 impl Record {
-    /// Checks that a value may be stored now, and returns when the one after it is due.
-    fn admit_progress(&self, report: ProgressReport<'_>, now: u64) -> Result<u64, Failure> {
+    /// Sets the progress to `json`, which is the report's validated value.
+    pub(super) fn set_progress(
+        &mut self,
+        report: ProgressReport<'_>,
+        json: &str,
+        now: u64,
+    ) -> Result<(), Failure> {
         let execution = &self.execution;
         let id = execution.id;
         let attempt = report.attempt;
@@ -91,7 +88,13 @@ impl Record {
             let why = "progress is reported too often, expected at most once a second";
             return Err(reject(ErrorCode::RateLimited, why).retry_after_ms(INTERVAL_MS));
         }
-        Ok(due_at_ms + INTERVAL_MS)
+        self.progress = Some(Box::new(StoredProgress {
+            json: json.to_owned(),
+            at_ms: now,
+            attempt,
+            due_at_ms: due_at_ms + INTERVAL_MS,
+        }));
+        Ok(())
     }
 }
 

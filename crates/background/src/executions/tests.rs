@@ -15,10 +15,12 @@ use super::sweep::SweepReport;
 use super::*;
 
 mod attempts;
+mod cancel;
 mod delayed;
 mod failed;
 mod joined;
 mod notification;
+mod progress;
 mod retention;
 mod synchronous;
 

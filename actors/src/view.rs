@@ -135,6 +135,17 @@ impl NodeView {
         waiting.collect()
     }
 
+    /// The functions that must keep instances, and whose last start on this node failed.
+    pub fn failing_starts(&self) -> Vec<FunctionKey> {
+        let pools = self.parts.pools.get();
+        let failing = pools.active().filter_map(|(_, pool, registered)| {
+            let function = &registered.function;
+            let is_failing = function.scaling().min > 0 && pool.pool()?.start_failure().is_some();
+            is_failing.then(|| (function.space.clone(), function.function_id.clone()))
+        });
+        failing.collect()
+    }
+
     /// Measures the pooled instances of this node. Omits those whose provider does not respond in time.
     pub async fn measure_instances(&self) -> Vec<Measurement> {
         let pools = self.parts.pools.get();

@@ -55,6 +55,7 @@ export function functionState(activity, copies) {
   }
   if (!activity) return 'idle';
   if (isFailing(activity.rates)) return 'failing';
+  if (activity.cannotStart && all === 0) return 'down';
   if (unhealthy > 0) return unhealthy < all ? 'degraded' : 'unhealthy';
   if (activity.rates.callsPerSecond > 0) return 'active';
   const placements = Object.values(activity.nodes);
@@ -100,7 +101,8 @@ export function flattenSettings(record, prefix = '') {
  * @param {string} name
  * @param {string} [value]
  */
-export const showSetting = (name, value) => (value === undefined ? 'not set' : CREDENTIAL.test(name) ? 'hidden' : value);
+export const showSetting = (name, value) =>
+  value === undefined ? 'not set' : CREDENTIAL.test(name) ? 'hidden' : value;
 
 /**
  * The settings in which two records differ.

@@ -43,6 +43,8 @@ export function scheduleFault({ subject, problem }) {
 function findLiveFault(name, activity, copies) {
   const state = functionState(activity, copies);
   const { all, unhealthy } = countInstances(activity);
+  if (state === 'down' && copies === undefined)
+    return { level: 'critical', text: `${name} is down`, detail: 'its instances fail to start', symptom: 'instances' };
   if (['down', 'unhealthy', 'degraded'].includes(state)) {
     const detail = copies
       ? `${all} of ${formatCount(copies, 'instance')} running`

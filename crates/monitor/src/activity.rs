@@ -35,6 +35,7 @@ struct FunctionReport {
     calls_last_hour: u64,
     errors_last_hour: u64,
     failed_workflows_last_hour: u64,
+    cannot_start: bool,
     placement: Placement,
     waiting_calls: usize,
     queue: Option<QueueDepth>,
@@ -67,6 +68,9 @@ impl Monitor {
         }
         for (key, status) in self.control.view.pools_with_waiting_calls() {
             functions.entry(key).or_default().waiting_calls += status.waiting_calls;
+        }
+        for key in self.control.view.failing_starts() {
+            functions.entry(key).or_default().cannot_start = true;
         }
         let sampled = self.sampled.lock();
         for (key, series) in &sampled.history.functions {
@@ -230,6 +234,7 @@ fn merge_function(key: &FunctionKey, reports: &[(&str, &FunctionReport)]) -> Fun
         failed_workflows_last_hour: all().map(|report| report.failed_workflows_last_hour).sum(),
         nodes: placements.collect(),
         paused: false,
+        cannot_start: all().any(|report| report.cannot_start),
         waiting_calls: all().map(|report| report.waiting_calls).sum(),
         limits: None,
         usage: all()

@@ -66,6 +66,8 @@ pub struct FunctionActivity {
     pub nodes: BTreeMap<String, Placement>,
     /// Whether the function's background work is paused.
     pub paused: bool,
+    /// Whether a node fails to start the instances that `scaling.min` requires.
+    pub cannot_start: bool,
     /// The synchronous calls and requests that are waiting for a slot.
     pub waiting_calls: usize,
     /// The limits of the version in service; absent if the function runs elsewhere, as a webhook does.

@@ -61,7 +61,8 @@ impl Monitor {
                 since_ms: HistoryRange::Hour.start_ms(started_ms),
                 until_ms: started_ms,
                 status: Some(StatusFilter::Failed),
-                ..Filter::new(key.0.clone(), FAILURES_MAX)
+                // The search also finds calls whose caller left, which are not errors.
+                ..Filter::new(key.0.clone(), 10 * FAILURES_MAX)
             };
             if let Ok(found) = self.calls_here(filter).await {
                 let failures = found.records.into_iter().filter_map(to_failure).collect();

@@ -134,6 +134,8 @@ interface LogLine {
   invocations?: string[];
   /** Only stored lines have it. */
   function_id?: string;
+  /** Only in a notice that a followed stream has lost or regained the node. */
+  connected?: boolean;
 }
 
 /** Measured resource usage, summed over `instances`. */

@@ -49,19 +49,11 @@ function presetStartMs(last) {
 }
 
 /**
- * The time range of a search, up to where the page begins. The filter is in whole seconds. A preset depends on the
- * clock, so call this when sending a request, not when rendering.
+ * The time range of a search. The filter is in whole seconds. A preset depends on the clock, so call this when sending a
+ * request, not when rendering.
  * @param {Fields} query
  */
-export const searchPeriod = ({ last, fromMs, toMs, untilMs }) => ({
+export const searchPeriod = ({ last, fromMs, toMs }) => ({
   sinceMs: fromMs || presetStartMs(last),
-  untilMs: untilMs || (toMs && String(Number(toMs) + 999)),
+  untilMs: toMs && String(Number(toMs) + 999),
 });
-
-/**
- * The `untilMs` of the next page. The pages overlap by a millisecond, so that no record of it is skipped, unless that
- * would repeat the page.
- * @param {number} oldestMs the time of this page's oldest record
- * @param {string} [untilMs] that of this page
- */
-export const olderUntilMs = (oldestMs, untilMs) => (oldestMs === Number(untilMs) ? oldestMs - 1 : oldestMs);

@@ -46,7 +46,7 @@ export async function readChecked(path, signal) {
 /**
  * The body of `readChecked`.
  * @param {string} path
- * @param {AbortSignal} signal
+ * @param {AbortSignal} [signal]
  */
 export const readBody = async (path, signal) => (await readChecked(path, signal)).data;
 

@@ -9,7 +9,7 @@ const PAUSE_MS_MAX = 10_000;
  * @typedef {object} Reader
  * @property {(lines: string[]) => void} onLines
  * @property {(error: Error) => void} onError
- * @property {() => void} [onOpen]
+ * @property {(headers: Headers) => void} [onOpen]
  * @property {number} [silenceMsMax] after this time without data, the connection counts as lost
  */
 
@@ -68,7 +68,7 @@ async function readOnce(path, { onOpen, onLines, silenceMsMax }, signal) {
   let timer = watch();
   const response = await sendChecked(path, { signal: AbortSignal.any([signal, silence.signal]) });
   const chunks = response.body?.pipeThrough(new TextDecoderStream()).getReader();
-  onOpen?.();
+  onOpen?.(response.headers);
   let rest = '';
   while (chunks) {
     const { done, value } = await chunks.read();

@@ -6,7 +6,7 @@ import { Page } from '../../components/Page.js';
 import { Pager } from '../../components/Pager.js';
 import { Pending } from '../../components/Pending.js';
 import { html } from '../../lib/html.js';
-import { olderUntilMs, pageUrl, searchPeriod, spacePath, withQuery } from '../../lib/paths.js';
+import { pageUrl, searchPeriod, spacePath, withQuery } from '../../lib/paths.js';
 import { readBody, useCombined } from '../../lib/resource.js';
 import { CallTable } from './CallTable.js';
 
@@ -14,18 +14,20 @@ const PAGE_LEN = 50;
 
 /** @param {Route} route */
 export function CallsPage({ space, query }) {
-  const { last, fromMs, toMs, untilMs } = query;
+  const { last, fromMs, toMs, after } = query;
   const selection = { function: query.function, status: query.status, search: query.search };
   const filter = { ...selection, last, fromMs, toMs };
   /** @type {Resource<Api['CallList']>} */
   const list = useCombined([space, query], (signal) =>
-    readBody(withQuery(spacePath(space, 'calls'), { ...selection, ...searchPeriod(query), limit: PAGE_LEN }), signal),
+    readBody(
+      withQuery(spacePath(space, 'calls'), { ...selection, ...searchPeriod(query), after, limit: PAGE_LEN }),
+      signal,
+    ),
   );
-  const { calls, truncated, missingNodes, dropped } = list.data ?? {};
-  const oldest = truncated ? calls?.at(-1) : undefined;
-  const older = oldest && pageUrl(space, ['calls'], { ...filter, untilMs: olderUntilMs(oldest.startedAtMs, untilMs) });
+  const { calls, next, missingNodes, dropped } = list.data ?? {};
+  const older = next && pageUrl(space, ['calls'], { ...filter, after: next });
   const empty =
-    untilMs || Object.values(filter).some(Boolean)
+    after || Object.values(filter).some(Boolean)
       ? html`<${Empty} title="No matching calls">Nodes keep calls for 7 days by default.<//>`
       : html`<${Empty} title="No calls yet" command="hearth invoke hello">Invoke a function to see its calls here:<//>`;
   return html`
@@ -35,7 +37,7 @@ export function CallsPage({ space, query }) {
         <${Pending} resource=${list} />
         <${Gaps} noun="call" missingNodes=${missingNodes?.join(', ')} dropped=${dropped} />
         <${CallTable} space=${space} calls=${calls}>${empty}<//>
-        <${Pager} newest=${untilMs && pageUrl(space, ['calls'], filter)} older=${older} />
+        <${Pager} newest=${after && pageUrl(space, ['calls'], filter)} older=${older} />
       <//>
     <//>
   `;

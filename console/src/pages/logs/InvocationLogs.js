@@ -21,7 +21,7 @@ export function InvocationLogs({ space, functionId, invocation, isRunning }) {
       <${StoredLines} space=${space} found=${found}>
         <p class="muted">This invocation produced no output, or its logs have expired.</p>
       <//>
-      ${found.data?.olderMs && html`<p class="muted">Showing only the last lines. <a href=${all}>Search the full log</a></p>`}
+      ${found.data?.next && html`<p class="muted">Showing only the last lines. <a href=${all}>Search the full log</a></p>`}
     <//>
   `;
 }

@@ -12,7 +12,7 @@ import { findCalls } from './search.js';
  * @param {{ space: string, found: Resource<import('./search.js').FoundLines>, withFunction?: boolean, children: Children }} props
  */
 export function StoredLines({ space, found, withFunction, children }) {
-  const { lines, missingNodes, dropped } = found.data ?? {};
+  const { lines, missingNodes, dropped, isCut } = found.data ?? {};
   const inputs = [space, lines?.length, lines?.[0]?.at_ms, lines?.at(-1)?.at_ms];
   // Without the calls, the lines still link to them by ID.
   const { data } = useCombined(inputs, (signal) => findCalls(space, lines ?? [], signal));
@@ -28,6 +28,7 @@ export function StoredLines({ space, found, withFunction, children }) {
   return html`
     <${Pending} resource=${found} />
     <${Gaps} noun="line" missingNodes=${missingNodes?.join(', ')} dropped=${dropped} />
+    ${isCut && html`<p class="notice warn">Some of these calls wrote more lines than a page shows. Download has all of them.</p>`}
     ${lines && (lines.length > 0 ? log : children)}
   `;
 }

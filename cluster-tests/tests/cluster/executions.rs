@@ -287,3 +287,31 @@ async fn executions_of_single_node_survive_kill_9() {
     assert_eq!(execution["result"]["value"], "1", "{execution}");
     assert_eq!(runs(&seen).len(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_responds_to_a_wait_when_the_job_has_finished() {
+    let sandbox = Sandbox::processes(3).await;
+    let gate = sandbox.dir().join("gate");
+    let hold = format!("until [ -e {} ]; do sleep 0.05; done", gate.display());
+    register(&sandbox, "f", &hold).await;
+    let nodes = sandbox.nodes();
+    let id = submit(
+        &nodes[0],
+        None,
+        &json!({ "function_name": "f", "payload": 7 }),
+    )
+    .await;
+    let wait = async |node: &Node, time: &str| {
+        let path = format!("{}?wait={time}", path(&id));
+        node.config(Method::GET, &path, None).await.json()
+    };
+    let open_gate = async {
+        assert!(wait(&nodes[0], "500ms").await["endedAtMs"].is_null());
+        std::fs::write(&gate, "").unwrap();
+    };
+    let waits = join_all(nodes.iter().map(|node| wait(node, "60s")));
+    let (executions, ()) = tokio::join!(tokio::time::timeout(WAIT_MAX, waits), open_gate);
+    for execution in executions.unwrap() {
+        assert_eq!(execution["result"]["value"], "7", "{execution}");
+    }
+}

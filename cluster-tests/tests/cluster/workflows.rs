@@ -137,7 +137,16 @@ async fn running_workflow_is_found_by_name_and_an_export_warns_about_it() {
             assert_eq!(answer.status, status, "{answer:?}");
             assert!(answer.body.contains(expected), "{answer:?}");
         }
-        clients.release();
+        let release = async {
+            let unfinished = run("execution wait workflow/w0 --within 500ms").await;
+            assert!(unfinished.contains("is still "), "{unfinished}");
+            clients.release();
+        };
+        // Unless the end of the workflow wakes it, the request waits for 30 s.
+        let wait = run("execution wait workflow/w0 --json");
+        let (finished, ()) =
+            tokio::join!(tokio::time::timeout(Duration::from_secs(25), wait), release);
+        assert!(finished.unwrap().contains(r#""status":"succeeded""#));
     };
     tokio::join!(clients.run(2, Duration::ZERO, ENDED), inspect);
 

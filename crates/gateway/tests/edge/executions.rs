@@ -22,7 +22,7 @@ fn start() -> Sandbox {
     sandbox
 }
 
-fn register_functions(sandbox: &Sandbox) {
+pub(crate) fn register_functions(sandbox: &Sandbox) {
     let function = |space: &str, id: &str, limits: Value| -> Function {
         let provider = json!({ "url": "http://a.example/" });
         let record = json!({ "space": space, "functionId": id, "type": "http", "provider": provider, "limits": limits });
@@ -422,4 +422,34 @@ async fn function_submits_and_reads_executions_of_own_space() {
     );
     let elsewhere = mine(Call::get(PATH)).send(sandbox.inner).await;
     assert_eq!(elsewhere.status, 403, "{elsewhere:?}");
+}
+
+#[tokio::test]
+async fn delayed_jobs_can_be_listed_or_left_out() {
+    let sandbox = start();
+    sandbox.node.on_invoke(|_| pending());
+    let later = json!({ "function_name": "f", "async": true, "delay_seconds": 600 });
+    let delayed = sandbox.execute(later.clone()).await;
+    let cancelled = sandbox.execute(later).await;
+    sandbox
+        .admin(Call::new("DELETE", &format!("{PATH}/{cancelled}")))
+        .await;
+    let ordinary = sandbox.execute(simple()).await;
+    for (query, expected) in [
+        ("delayed=true", json!([delayed])),
+        ("delayed=false", json!([ordinary, cancelled])),
+        ("delayed=true&function=g", json!([])),
+    ] {
+        let page = sandbox
+            .admin(Call::get(&format!("{PATH}?{query}")))
+            .await
+            .json();
+        let listed = page["executions"].as_array().unwrap().iter();
+        let ids: Value = listed.map(|execution| execution["id"].clone()).collect();
+        assert_eq!(ids, expected, "{query}");
+    }
+    let invalid = sandbox
+        .admin(Call::get(&format!("{PATH}?delayed=soon")))
+        .await;
+    assert_eq!(invalid.status, 400, "{invalid:?}");
 }

@@ -50,5 +50,6 @@ mod subscriptions;
 mod support;
 mod system;
 mod versions;
+mod waits;
 mod warnings;
 mod websockets;

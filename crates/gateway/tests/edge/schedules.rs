@@ -4,7 +4,8 @@ use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Call, Sandbox};
+use crate::executions::register_functions;
+use crate::support::{Answer, Call, Sandbox, eventually};
 
 const SCHEDULES: &str = "/v1/spaces/default/schedules";
 
@@ -198,4 +199,71 @@ async fn concurrent_schedule_create_and_function_delete_exclude_each_other() {
     is_error(&sandbox.admin(delete("g")).await, 400, in_use);
     assert_eq!(sandbox.admin(Call::new("DELETE", &path)).await.status, 204);
     assert_eq!(sandbox.admin(delete("g")).await.status, 204);
+}
+
+async fn run_now(sandbox: &Sandbox, id: &str, key: &str) -> Answer {
+    let call = Call::post(&format!("{SCHEDULES}/{id}/run"), "");
+    sandbox.admin(call.header("idempotency-key", key)).await
+}
+
+#[tokio::test]
+async fn manual_run_happens_once_per_key_and_leaves_the_schedule_alone() {
+    let sandbox = sandbox().await;
+    register_functions(&sandbox);
+    let sent = json!({"scheduleId": "a", "cron": "0 3 1 1 *", "functionId": "f", "data": 7, "enabled": false});
+    let created = post(&sandbox, &sent).await;
+    let (first, concurrent) =
+        tokio::join!(run_now(&sandbox, "a", "k"), run_now(&sandbox, "a", "k"));
+    assert_eq!((first.status, concurrent.status), (202, 202), "{first:?}");
+    let [first, concurrent] = [first.json(), concurrent.json()];
+    assert_eq!(first["eventId"], concurrent["eventId"]);
+    assert_ne!(first["alreadyStarted"], concurrent["alreadyStarted"]);
+    eventually("the function is called", || sandbox.node.calls() == 1).await;
+    assert_eq!(
+        run_now(&sandbox, "a", "k").await.json()["alreadyStarted"],
+        true
+    );
+
+    let without_key = Call::post(&format!("{SCHEDULES}/a/run"), "");
+    let second = sandbox.admin(without_key).await.json();
+    assert_ne!(first["eventId"], second["eventId"]);
+    eventually("the function is called again", || sandbox.node.calls() == 2).await;
+    let requests = sandbox.node.requests.lock().clone();
+    for (request, run) in requests.iter().zip([first, second]) {
+        let event: Value = serde_json::from_slice(&request.payload).unwrap();
+        assert_eq!((&event["id"], &event["data"]), (&run["eventId"], &json!(7)));
+    }
+    let read = sandbox.admin(Call::get(&format!("{SCHEDULES}/a"))).await;
+    assert_eq!(read.text(), created.text());
+}
+
+#[tokio::test]
+async fn manual_run_is_rejected_if_it_would_overlap_or_reach_nobody() {
+    let sandbox = sandbox().await;
+    register_functions(&sandbox);
+    sandbox.node.on_invoke(|_| std::future::pending());
+    for sent in [
+        json!({"scheduleId": "a", "every": "1h", "functionId": "f", "overlap": "skip"}),
+        json!({"scheduleId": "b", "every": "1h", "eventType": "tick"}),
+    ] {
+        assert_eq!(post(&sandbox, &sent).await.status, 201);
+    }
+    for (id, key, status, expected) in [
+        ("a", "first", 202, r#""alreadyStarted":false"#),
+        ("a", "second", 409, "its previous run has not finished"),
+        // A rejected request does not use up its key.
+        ("a", "second", 409, "its previous run has not finished"),
+        ("a", "first", 202, r#""alreadyStarted":true"#),
+        (
+            "b",
+            "first",
+            409,
+            "no function subscribes to its event tick",
+        ),
+        ("c", "first", 404, "not found"),
+    ] {
+        let answer = run_now(&sandbox, id, key).await;
+        assert_eq!(answer.status, status, "{id} {key}: {answer:?}");
+        assert!(answer.text().contains(expected), "{id} {key}: {answer:?}");
+    }
 }

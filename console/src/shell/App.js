@@ -2,7 +2,7 @@ import { Pending } from '../components/Pending.js';
 import { access } from '../lib/api.js';
 import { html } from '../lib/html.js';
 import { finishSignIn } from '../lib/provider-sign-in.js';
-import { loadAccess } from '../lib/session.js';
+import { followAccess, loadAccess } from '../lib/session.js';
 import { useStore } from '../lib/store.js';
 import { SignInPage } from '../pages/sign-in/SignInPage.js';
 import { useEffect, useState } from '../vendor/hooks.js';
@@ -16,6 +16,7 @@ export function App() {
   const [refusal, setRefusal] = useState();
   const connect = () => loadAccess().catch((error) => (error.status === 401 ? access.set(null) : setError(error)));
   useEffect(() => void finishSignIn().catch(setRefusal).then(connect), []);
+  useEffect(followAccess, []);
   if (caller) return html`<${Shell} caller=${caller} />`;
   return html`
     <main class="sign-in stack">

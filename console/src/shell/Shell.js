@@ -4,7 +4,7 @@ import { html } from '../lib/html.js';
 import { pageUrl } from '../lib/paths.js';
 import { useRoute } from '../lib/route.js';
 import { isViewer } from '../lib/session.js';
-import { useEffect } from '../vendor/hooks.js';
+import { useEffect, useRef } from '../vendor/hooks.js';
 import { Sidebar } from './Sidebar.js';
 import { rememberVersion } from './on-demand.js';
 import { visibleSections } from './pages.js';
@@ -14,7 +14,10 @@ import { visibleSections } from './pages.js';
  * @param {{ caller: Api['CallerAccess'] }} props
  */
 export function Shell({ caller }) {
-  const route = useRoute(firstSpace(caller));
+  // A change of access must not move the user to another space.
+  const route = useRoute(useRef(firstSpace(caller)).current);
+  const knownSpaces = useRef(new Set()).current;
+  caller.spaces.forEach((space) => knownSpaces.add(space));
   useEffect(() => void rememberVersion(), []);
   const sections = visibleSections(caller);
   const section = sections.find(({ pages }) => pages.some(({ name }) => name === route.page));
@@ -22,12 +25,15 @@ export function Shell({ caller }) {
   const view = (route.id && page?.detail) || page?.view;
   const notFound = html`<${Page} title="Page not found" about="This page does not exist, or requires the admin role." />`;
   const isReadOnly = !page?.isGlobal && isViewer(route.space);
+  const hasLostAccess = !caller.admin && knownSpaces.has(route.space) && !caller.spaces.includes(route.space);
+  const noAccess = html`<${Page} title="No access" about="You no longer have access to the space ${route.space}. Select another space." />`;
+  const content = hasLostAccess && !page?.isGlobal ? noAccess : html`<${view} ...${route} />`;
   return html`
     <div class="shell">
       <${Sidebar} sections=${sections} current=${section} route=${route} caller=${caller} />
       <main class=${isReadOnly ? 'stack viewer' : 'stack'} key="${route.space}/${route.page}/${route.id}">
         ${section && section.pages.length > 1 && html`<${SectionTabs} section=${section} route=${route} />`}
-        ${view ? html`<${view} ...${route} />` : notFound}
+        ${view ? content : notFound}
       </main>
     </div>
     <${Toast} />

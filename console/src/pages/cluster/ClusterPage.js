@@ -13,8 +13,7 @@ export function ClusterPage() {
       <div class="columns">
         ${nodes.map((node) => html`<${NodeCard} key=${node.name} node=${node} functions=${functions} />`)}
       </div>
-      <${Findings} />
-      ${live.activity && html`<${Forwards} nodes=${nodes} />`}
+      ${live.activity && html`<${Findings} nodes=${nodes} /><${Forwards} nodes=${nodes} />`}
     <//>
   `;
 }

@@ -23,7 +23,10 @@ export function Attention({ space, activity, applications, findings = [], more =
     ...more,
   ];
   if (problems.length > 0) return html`<${Problems} problems=${problems} />`;
-  return applications.data && html`<p class="notice good">Nothing needs attention.</p>`;
+  // The page says which nodes it knows nothing about.
+  return (
+    applications.data && activity.missing.length === 0 && html`<p class="notice good">Nothing needs attention.</p>`
+  );
 }
 
 /**

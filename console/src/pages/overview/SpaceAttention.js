@@ -12,7 +12,7 @@ const INTERVAL_MS = 30_000;
  */
 export function SpaceAttention({ space, activity, applications }) {
   /** @type {Resource<Api['DeadLetterSearch']>} */
-  const search = useResource(withQuery(spacePath(space, 'dead-letters'), { limit: 0 }));
+  const search = useResource(withQuery(spacePath(space, 'dead-letters'), { limit: 0 }), INTERVAL_MS);
   /** @type {Resource<Api['Findings']>} */
   const { data: report } = useResource(spacePath(space, 'findings'), INTERVAL_MS);
   /** @type {Problem[]} */

@@ -2,6 +2,7 @@ import { Card } from '../../components/Card.js';
 import { DialogButton } from '../../components/DialogButton.js';
 import { ErrorText } from '../../components/ErrorText.js';
 import { FunctionLink } from '../../components/FunctionLink.js';
+import { Pending } from '../../components/Pending.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
 import { request } from '../../lib/api.js';
@@ -11,6 +12,7 @@ import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
 
 const PAGE_LEN = 50;
+const INTERVAL_MS = 3000;
 
 /**
  * The events in the groups of a space, each group in the order in which it runs. Shows nothing if there are none.
@@ -19,9 +21,9 @@ const PAGE_LEN = 50;
 export function GroupedEvents({ space, after }) {
   const path = spacePath(space, 'groups', 'events');
   /** @type {Resource<Api['GroupedEvents']>} */
-  const list = useResource(withQuery(path, { after, limit: PAGE_LEN }));
+  const list = useResource(withQuery(path, { after, limit: PAGE_LEN }), INTERVAL_MS);
   const { events = [], next } = list.data ?? {};
-  if (!events.length && !next && !after) return null;
+  if (!events.length && !next && !after && !list.error) return null;
 
   /** @param {string} id */
   async function cancel(id) {
@@ -70,6 +72,7 @@ export function GroupedEvents({ space, after }) {
   ];
   return html`
     <${Card} title="Events in the groups of space ${plain(space)}">
+      <${Pending} resource=${list} />
       <${Table} label="Events in groups" columns=${columns} rows=${events} keys=${['id']}>
         <p class="muted">No events on this page.</p>
       <//>

@@ -21,7 +21,7 @@ const TIMEOUT_MS = 20 * 60_000;
  * year, so it is only started.
  * @param {import('./FunctionPage.js').TabProps} props
  */
-export function CallTab({ space, id, path, record }) {
+export function CallTab({ space, id, path, record, application }) {
   const [result, setResult] = useState(/** @type {{ response: Response, text: string } | null} */ (null));
   const [started, setStarted] = useState('');
 
@@ -30,6 +30,7 @@ export function CallTab({ space, id, path, record }) {
     parseJson('The payload', payload);
     setResult(null);
     setStarted('');
+    if (application) qualifier ||= 'live';
     const name = JSON.stringify(qualifier ? `${id}:${qualifier}` : id);
     // The payload is sent as it was typed: parsing would round large numbers.
     const fields = `"space":${JSON.stringify(space)},"function_name":${name},"payload":${payload.trim() || 'null'}`;
@@ -54,7 +55,8 @@ export function CallTab({ space, id, path, record }) {
       <${Card} title="Request">
         <${Form} submit=${record.durable ? 'Start workflow' : 'Call function'} onSubmit=${call}>
           <${Field} label="Payload (JSON)" name="payload" rows="5" defaultValue="{}" />
-          <${Field} label="Version or alias" name="qualifier" placeholder="current" />
+          <${Field} label="Version or alias" name="qualifier" placeholder=${application ? 'live' : 'current'} />
+          ${application && html`<small>This calls the live release. To call the settings that were edited by hand, enter $LATEST.</small>`}
         <//>
       <//>
       <${Card} title="Response">

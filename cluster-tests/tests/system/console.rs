@@ -34,6 +34,16 @@ async fn exclusive_console_signs_in_and_shows_foreign_text_as_text() {
     println!("{}", run("basics.js", "etcd").await);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_console_changes_only_what_the_user_asked_for() {
+    println!("{}", run("saves.js", "etcd").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_every_form_keeps_concurrent_changes_and_has_one_effect() {
+    println!("{}", run("forms.js", "etcd").await);
+}
+
 /// With `embedded`, each node has dead letters of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_operator_completes_tasks_in_the_console() {

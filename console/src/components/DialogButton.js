@@ -107,6 +107,8 @@ function explain(cause, stopped) {
   if (cause instanceof NoResponse && stopped.aborted)
     return new Error('Stopped. The node cancels what it has not finished, and keeps what it has.', { cause });
   if (cause instanceof ApiError && cause.status === 412)
-    return new Error(`${cause.message} This request had no effect. Open this dialog again to see the change.`, { cause });
+    return new Error(`${cause.message} This request had no effect. Open this dialog again to see the change.`, {
+      cause,
+    });
   return cause;
 }

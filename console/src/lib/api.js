@@ -4,7 +4,7 @@ import { readJson, readResponse, writeJson } from './json.js';
 import { loadSession, saveSession } from './saved-session.js';
 import { Store } from './store.js';
 
-/** @typedef {{ api?: keyof typeof ORIGINS, method?: string, body?: unknown, headers?: Fields, signal?: AbortSignal }} Options */
+/** @typedef {{ api?: keyof typeof ORIGINS, method?: string, body?: unknown, headers?: Fields, signal?: AbortSignal, checksPassword?: boolean }} Options */
 /** @typedef {{ token: string, refreshToken?: string, renewal?: Promise<void> }} Session */
 
 const TIMEOUT_MS = 60_000;
@@ -72,6 +72,8 @@ export async function send(path, options = {}) {
   const used = credential;
   const response = await sendOnce(path, options);
   if (!used || response.status !== 401 || !response.headers.has('x-hearth-error')) return response;
+  // The password was wrong, and a second attempt would count as another failed login.
+  if (options.checksPassword) return response;
   // A refresh token is valid once, so concurrent requests share one renewal.
   if (credential === used) await (used.renewal ??= renew(used));
   return credential ? sendOnce(path, options) : response;

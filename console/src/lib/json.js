@@ -61,6 +61,7 @@ export const isObject = (value) => value instanceof Object && Object.getPrototyp
 function withOrdinaryNumbers(value) {
   if (value instanceof ExactNumber) return LARGE_INTEGER.test(value.source) ? value : value.valueOf();
   if (value instanceof Object)
-    for (const name of Object.keys(value)) if (!USER_FIELDS.includes(name)) value[name] = withOrdinaryNumbers(value[name]);
+    for (const name of Object.keys(value))
+      if (!USER_FIELDS.includes(name)) value[name] = withOrdinaryNumbers(value[name]);
   return value;
 }

@@ -39,7 +39,10 @@ export function AuditPage({ space, query }) {
   /** @type {Column<Api['AuditEntry']>[]} */
   const columns = [
     { title: 'Time', cell: (entry) => html`<${Time} at=${entry.atMs} />` },
-    { title: 'Actor', cell: ({ actor, address }) => html`<div>${plain(describeActor(actor))}</div><small>${address}</small>` },
+    {
+      title: 'Actor',
+      cell: ({ actor, address }) => html`<div>${plain(describeActor(actor))}</div><small>${address}</small>`,
+    },
     {
       title: 'Change',
       kind: 'wide',

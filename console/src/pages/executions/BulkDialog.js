@@ -90,7 +90,8 @@ export function BulkDialog({ action, space, filter, onChanged }) {
     const changed = tally.done.size - moving + (inGroups?.executions.size ?? 0);
     const summary = [
       `${formatCount(changed)} of ${formatCount(ids.length, action.noun)} ${action.done}.`,
-      (events || inGroups?.events) && `${formatCount(inGroups?.events ?? 0)} of ${formatCount(events, 'event')} cancelled.`,
+      (events || inGroups?.events) &&
+        `${formatCount(inGroups?.events ?? 0)} of ${formatCount(events, 'event')} cancelled.`,
       stopping && `Still stopping: ${formatCount(stopping)}.`,
       moving && `Waiting for a compatibility check with the latest code: ${formatCount(moving)}.`,
     ]
@@ -112,9 +113,7 @@ export function BulkDialog({ action, space, filter, onChanged }) {
     ? `${formatCount(ids.length, action.noun)}${andEvents} of ${scope} selected.${delayed ? ` Delayed jobs among them: ${formatCount(delayed)}.` : ''}`
     : !error && 'Counting…';
   const progress =
-    ids &&
-    sent !== undefined &&
-    html`<${Bar} share=${sent / (ids.length || 1)} /><p>${formatCount(sent)} done.</p>`;
+    ids && sent !== undefined && html`<${Bar} share=${sent / (ids.length || 1)} /><p>${formatCount(sent)} done.</p>`;
   const refusals = refused
     .slice(0, REFUSALS_SHOWN)
     .map(({ id, message }) => html`<p key=${id}><${ExecutionLink} space=${space} id=${id} />: ${plain(message)}</p>`);

@@ -2,7 +2,7 @@ import { Card } from '../../components/Card.js';
 import { DialogButton } from '../../components/DialogButton.js';
 import { Field } from '../../components/Field.js';
 import { Page } from '../../components/Page.js';
-import { access, hasUserSession, request } from '../../lib/api.js';
+import { access, hasUserSession, sendChecked } from '../../lib/api.js';
 import { html } from '../../lib/html.js';
 import { signIn } from '../../lib/session.js';
 
@@ -12,7 +12,8 @@ export function PasswordPage() {
   /** @param {Fields} fields */
   async function change({ password, newPassword, repeated }) {
     if (newPassword !== repeated) throw new Error('The new passwords do not match. Nothing was changed.');
-    await request('POST', '/api/v1/users/me/password', { password, newPassword });
+    const body = { password, newPassword };
+    await sendChecked('/api/v1/users/me/password', { method: 'POST', body, checksPassword: true });
     // The change has ended this session too.
     await signIn({ email, password: newPassword });
     return 'Changed your password.';

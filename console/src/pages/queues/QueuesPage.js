@@ -27,7 +27,8 @@ export function QueuesPage({ space, query }) {
   /** @type {Resource<Api['Functions']>} */
   const list = useResource(spacePath(space, 'functions'), FUNCTIONS_INTERVAL_MS);
   const pausedWithoutQueue = list.data?.functions.filter(
-    ({ functionId, pausedAtMs }) => pausedAtMs && !rows?.some((row) => row.space === space && row.functionId === functionId),
+    ({ functionId, pausedAtMs }) =>
+      pausedAtMs && !rows?.some((row) => row.space === space && row.functionId === functionId),
   );
 
   /** @type {(space: string, id: string, isPaused: boolean) => Children} */

@@ -51,8 +51,10 @@ export function SpaceSettings({ space }) {
     if (burst && !perSecond) throw new Error('“Burst size” needs “Calls per second”. Fill in both, or clear both.');
     const { limits } = opened.record;
     const rate = perSecond && { ...limits?.rate, perSecond, burst };
-    await saveEdit(opened, { ...opened.record, events, limits: { ...limits, ...others, rate } }, (merged, unchanged, stored) =>
-      request('PATCH', opened.path, changedFields(merged, stored), unchanged),
+    await saveEdit(
+      opened,
+      { ...opened.record, events, limits: { ...limits, ...others, rate } },
+      (merged, unchanged, stored) => request('PATCH', opened.path, changedFields(merged, stored), unchanged),
     );
     settings.reload();
     return `Saved ${space}.`;

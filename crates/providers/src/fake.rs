@@ -46,6 +46,7 @@ struct Script {
     prefetched: Vec<FunctionId>,
     run_delay: Duration,
     stop_delay: Option<Duration>,
+    signal_delay: Option<Duration>,
     start_failures: VecDeque<Error>,
     run_failures: VecDeque<Error>,
     statuses: VecDeque<u16>,
@@ -125,6 +126,7 @@ impl FakeProvider {
             prefetched: Vec::new(),
             run_delay: Duration::ZERO,
             stop_delay: None,
+            signal_delay: None,
             start_failures: VecDeque::new(),
             run_failures: VecDeque::new(),
             statuses: VecDeque::new(),
@@ -305,6 +307,11 @@ impl FakeProvider {
                 why: "the fake provider is unavailable".into(),
             })
         }
+    }
+
+    /// Makes instances understand the stop signal. A job then runs until it gets the signal, and responds `delay` later.
+    pub fn obey_stop_signals(&self, delay: Duration) {
+        self.script().signal_delay = Some(delay);
     }
 
     fn instance(&self, id: &InstanceId, death: CancellationToken) -> Arc<dyn Invoke> {
@@ -657,6 +664,32 @@ impl Invoke for FakeInstance {
 
     fn is_listening(&self) -> bool {
         self.provider.script().reports_listening && !self.death.is_cancelled()
+    }
+
+    fn stoppable_call(&self) -> Option<Box<dyn crate::StoppableCall>> {
+        let delay = self.provider.script().signal_delay?;
+        let signal = CancellationToken::new();
+        Some(Box::new(FakeStoppableCall { delay, signal }))
+    }
+}
+
+#[derive(Debug)]
+struct FakeStoppableCall {
+    delay: Duration,
+    signal: CancellationToken,
+}
+
+#[boxed_async]
+impl crate::StoppableCall for FakeStoppableCall {
+    async fn invoke(&self, _function: &Function, _invocation: &Invocation) -> Result<Reply, Error> {
+        self.signal.cancelled().await;
+        tokio::time::sleep(self.delay).await;
+        Ok(reply(Body::default()))
+    }
+
+    async fn stop(&self, _cause: crate::StopCause) -> bool {
+        self.signal.cancel();
+        true
     }
 }
 

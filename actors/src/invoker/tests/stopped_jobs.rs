@@ -1,4 +1,4 @@
-//! Jobs that time out or are cancelled on an instance that does not understand the stop signal.
+//! Jobs that time out or are cancelled on an instance of this node.
 
 use boxed_async::boxed_async;
 use tokio::time::sleep;
@@ -70,6 +70,23 @@ async fn stopped_job_ends_with_its_instance_and_spares_its_neighbour() {
         assert_eq!(code, expected);
         let lag = ended_at - neighbour_ended_at;
         assert!((STOP_TIME..2 * STOP_TIME).contains(&lag), "{lag:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn signalled_job_ends_with_its_response_and_keeps_its_instance_only_if_that_is_prompt() {
+    for (seconds, stops) in [(4, 0), (8, 1)] {
+        let node = warm_node().await;
+        node.provider
+            .obey_stop_signals(Duration::from_secs(seconds));
+        node.provider.delay_stops(Duration::from_mins(1));
+        let invoker = &node.running.control.invoker;
+        let began = Instant::now();
+        let job = invoker.invoke_job(node.request("echo", ""), &AwaitingGate);
+        assert_eq!(failure(job.await).code, ErrorCode::DeadlineExceeded);
+        assert_eq!(began.elapsed().as_secs(), 20 + seconds);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(node.provider.counts().stops, stops);
     }
 }
 

@@ -9,7 +9,7 @@ use protocol::destination::Content;
 use protocol::event::{HTTP, is_json};
 use protocol::media_type::is_binary;
 use protocol::subscription::HTTP_REQUEST;
-use protocol::{Component, Effect, ErrorCode, Event, Failure};
+use protocol::{Component, Effect, ErrorCode, Event, ExecutionId, Failure, Space};
 use queue::Delivery;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -136,6 +136,32 @@ pub fn payload(bytes: &[u8], content_type: &str, bytes_max: usize) -> Content {
         encoding,
         url: None,
     }
+}
+
+/// The inverse of [`shown`] for a result that is not truncated. Whitespace around JSON is not restored.
+pub(crate) fn original_bytes(result: &ExecutionResult) -> Option<Bytes> {
+    let json = result.value.get();
+    if result.bytes == 0 {
+        return Some(Bytes::new());
+    }
+    if result.encoding.is_none() && result.content_type.as_deref().is_some_and(is_json) {
+        return Some(Bytes::copy_from_slice(json.as_bytes()));
+    }
+    let text: String = serde_json::from_str(json).ok()?;
+    match result.encoding {
+        Some(_) => BASE64_STANDARD.decode(text).ok().map(Bytes::from),
+        None => Some(text.into()),
+    }
+}
+
+/// The path that returns an execution's whole result.
+pub(crate) fn result_path(space: &Space, id: ExecutionId) -> String {
+    format!("/v1/spaces/{space}/executions/{id}/result")
+}
+
+/// The path that returns a failed execution's whole payload.
+pub(crate) fn payload_path(space: &Space, id: ExecutionId) -> String {
+    format!("/v1/spaces/{space}/executions/{id}/payload")
 }
 
 /// Decodes the content of a delivery. `kind` describes it in the error message.

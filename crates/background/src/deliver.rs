@@ -24,7 +24,7 @@ use support::Backoff;
 use tokio::time::Instant;
 
 use crate::callee::{Callee, alias_of, delivery_settings};
-use crate::destinations::{self, CompletionNotice};
+use crate::destinations::{self, CompletionNotice, whole};
 use crate::emit::Emitter;
 use crate::event_log::StepKind;
 use crate::executions::payload_bytes;
@@ -411,7 +411,18 @@ impl DeliveryInvoker {
         let leased = attempt.leased;
         let notice = self.notice(&leased.delivery)?;
         match &notice.destination {
-            Destination::Function(..) => self.call_and_notify(attempt, notice.event, None).await,
+            Destination::Function(..) => {
+                let executions = self.emitter.executions();
+                let mut event = notice.event;
+                if let Some(blob) = &notice.blob {
+                    event.data = Box::pin(whole::load(executions, &leased.delivery, blob)).await?;
+                }
+                self.call_and_notify(attempt, event, None).await?;
+                if let Some(blob) = &notice.blob {
+                    executions.release_blob(blob).await;
+                }
+                Ok(())
+            }
             Destination::Url(url) => {
                 attempt.start().await?;
                 destinations::post(&self.emitter, url, &notice.event).await

@@ -3,6 +3,7 @@
 //! A notification is queued like any other event, before the finished delivery is settled. Its ID is derived from the
 //! ID of the finished work, so duplicates can be recognized.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use boxed_async::boxed_async;
@@ -16,8 +17,8 @@ use protocol::event::{AwsAccount, rfc3339};
 use protocol::execution::Status;
 use protocol::invocation::TraceContext;
 use protocol::{
-    Destination, Effect, ErrorCode, Event, Failure, Function, FunctionId, Qualifier, Space,
-    Version, api,
+    Destination, Effect, ErrorCode, Event, ExecutionId, Failure, Function, FunctionId, Qualifier,
+    Space, Version, api,
 };
 use queue::{Delivery, DeliveryId, Origin};
 use support::Backoff;
@@ -31,12 +32,14 @@ use crate::node::loaded;
 
 mod aws;
 mod deliver;
+pub(crate) mod whole;
 pub(crate) mod workflow;
 
 pub use aws::Payloads;
 pub(crate) use aws::{InvocationDetails, takes_record};
 pub use deliver::CompletionNotice;
 pub(crate) use deliver::{emit, post};
+use whole::WholeData;
 
 /// The backoff for queueing a notification.
 const BACKOFF: Backoff = Backoff::capped(Duration::from_millis(50), Duration::from_secs(2));
@@ -93,6 +96,9 @@ pub async fn notify_execution_end(
     let value_max = emitter.destinations().settings.value_max.as_u64();
     let bytes_max = usize::try_from(value_max).unwrap_or(usize::MAX);
     let payload = payloads.as_ref().map(|both| both.request(bytes_max));
+    let is_result_kept = result
+        .as_ref()
+        .is_some_and(|result| !result.truncated || result.url.is_some());
     let invoked = InvocationDetails {
         qualifier: execution.qualifier,
         version: execution
@@ -101,7 +107,7 @@ pub async fn notify_execution_end(
             .and_then(|attempt| attempt.version),
         payloads,
     };
-    let data = InvocationEnded {
+    let mut data = InvocationEnded {
         space: space.clone(),
         function_id: execution.function_id,
         execution: Some(id),
@@ -114,6 +120,7 @@ pub async fn notify_execution_end(
         result: result.map(|result| content::bounded(result, value_max)),
         error: execution.error,
     };
+    add_links(&mut data, id, is_result_kept);
     let completion = CompletionEvent {
         id: DeliveryId::from_bytes(id.as_u128().to_be_bytes()),
         data,
@@ -132,6 +139,22 @@ pub async fn notify_execution_end(
         tracing::info!(execution = %id, %error, "notifications of an execution are queued, but its record could not be updated");
     }
     Ok(notifications)
+}
+
+/// Links the truncated values of an execution's notification to the whole ones. Only a failed execution keeps its payload.
+fn add_links(data: &mut InvocationEnded, id: ExecutionId, is_result_kept: bool) {
+    if let Some(result) = &mut data.result
+        && result.truncated
+        && is_result_kept
+    {
+        result.url = Some(content::result_path(&data.space, id));
+    }
+    if let Some(payload) = &mut data.payload
+        && payload.truncated
+        && matches!(data.status, Status::Failed | Status::Expired)
+    {
+        payload.url = Some(content::payload_path(&data.space, id));
+    }
 }
 
 /// Queues a notification for each destination.
@@ -170,25 +193,40 @@ pub(crate) async fn notify(
     if targets.is_empty() {
         return Ok(Vec::new());
     }
+    let executions = emitter.executions();
+    let mut whole_data = None;
+    // Only `onSuccess` or `onFailure` can be a function, so there is at most one.
+    if let Some(function) = completion.destination_function(&targets, &registry) {
+        let preparing = WholeData::prepare(executions, &completion, &function, retry_for);
+        whole_data = Box::pin(preparing).await?;
+    }
     let build = |is_whole: bool| -> Vec<Delivery> {
         let build = |(reason, destination): &(Reason, Destination)| {
-            let notice = completion.notice_to(
+            let mut notice = completion.notice_to(
                 *reason,
                 destination,
                 &registry,
                 emitter.aws_account(),
                 is_whole,
             );
+            if let (Destination::Function(..), Some(data)) = (destination, &whole_data) {
+                data.add_to(&mut notice, is_whole);
+            }
             completion.delivery_of(*reason, &notice)
         };
         targets.iter().map(build).collect()
     };
-    match enqueue(emitter, build(true), retry_for).await {
+    let queued = match enqueue(emitter, build(true), retry_for).await {
         Err(failure) if failure.code == ErrorCode::PayloadTooLarge => {
-            enqueue(emitter, build(false), retry_for).await?;
+            enqueue(emitter, build(false), retry_for).await
         }
-        outcome => outcome?,
+        queued => queued,
+    };
+    if let (Err(_), Some(WholeData::Stored(blob))) = (&queued, &whole_data) {
+        // The next try stores the data again.
+        executions.release_blob(blob).await;
     }
+    queued?;
     let notifications = targets
         .into_iter()
         .map(|(reason, destination)| QueuedNotification {
@@ -283,6 +321,22 @@ impl CompletionEvent<'_> {
         DeliveryId::from_bytes(derive_id(self.id.into_bytes(), reason.as_str()))
     }
 
+    /// The function among the targets, as it would be called now.
+    fn destination_function(
+        &self,
+        targets: &[(Reason, Destination)],
+        registry: &Registry,
+    ) -> Option<Arc<Function>> {
+        targets.iter().find_map(|(reason, destination)| {
+            let Destination::Function(id, alias) = destination else {
+                return None;
+            };
+            let target = (id, alias.as_ref());
+            let callee = Callee::resolve(registry, &self.data.space, target, self.id_for(*reason));
+            Some(callee.ok()?.function)
+        })
+    }
+
     /// Builds the notification for one destination. Unless `is_whole`, AWS's formats have truncated values too.
     fn notice_to(
         &self,
@@ -297,6 +351,7 @@ impl CompletionEvent<'_> {
             event: self.event(destination, self.id_for(reason)),
             record: None,
             dead_letter: None,
+            blob: None,
         };
         let bytes_max = match destination {
             Destination::Arn(arn) if arn.is_topic() => aws::TOPIC_BYTES_MAX,

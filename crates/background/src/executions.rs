@@ -7,12 +7,13 @@
 //! - `results/<space>/<id>`: the function's result.
 //! - `idempotency/<space>/<function>/<hash>`: the execution for an idempotency key.
 //!
-//! `backoff.rs`, `cancel.rs`, `delayed.rs`, `index.rs` and `payloads.rs` describe further keys.
+//! Large payloads and results are in the blob store (`blobs.rs`). `backoff.rs`, `cancel.rs`, `delayed.rs`, `index.rs` and `payloads.rs` describe further keys.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blob_store::{BlobState, JobBlob};
 use bytes::Bytes;
 use config::settings::ExecutionsSettings;
 use parking_lot::Mutex;
@@ -41,8 +42,11 @@ mod accept;
 mod atomic_enqueue;
 mod backoff;
 mod batch;
+mod blob_sweep;
+mod blobs;
 mod cancel;
 mod completions;
+mod contents;
 mod context;
 pub(crate) mod conversion;
 mod delayed;
@@ -67,6 +71,8 @@ mod timers;
 
 pub use accept::{Accepted, EnqueueClaim, IdempotencyKey, NewExecution};
 pub use batch::{TOGETHER_MAX, submit_together};
+pub use blobs::BlobStorage;
+pub(crate) use blobs::{INLINE_BYTES_MAX, blob_of, payload_bytes};
 pub(crate) use cancel::removal_mark;
 pub use completions::{Completions, Waiter};
 pub use context::JobContext;
@@ -111,6 +117,7 @@ pub struct Executions {
     deletions: Arc<deleted::DeletionTimes>,
     /// Notified when this node has stored a timer that is due soon.
     timer_stored: Arc<Notify>,
+    blobs: Option<Arc<BlobStorage>>,
     /// Set by [`JobContext`], together with `queue`.
     node: Option<Arc<dyn Node>>,
     queue: Option<Arc<dyn Queue>>,
@@ -174,6 +181,12 @@ struct Record {
     /// The size of the stored result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     result_bytes: Option<usize>,
+    /// The blob to which the delivery refers, while the job can still run or be retried.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    payload_blob: Option<Box<JobBlob>>,
+    /// The whole result, if the stored one is truncated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    result_blob: Option<Box<JobBlob>>,
     /// The last progress that any attempt has reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     progress: Option<Box<progress::StoredProgress>>,
@@ -293,12 +306,22 @@ impl Executions {
             key_quota: Arc::new(KeyQuota::new(Arc::clone(&store), settings.keys_max)),
             delayed_usage: Arc::new(ParkedUsage::new(Arc::clone(&store), DELAYED_AREA)),
             timer_stored: Arc::default(),
+            blobs: None,
             node: None,
             queue: None,
             store,
             settings,
             node_name,
             running: Arc::default(),
+        }
+    }
+
+    /// Enables large payloads and results.
+    #[must_use]
+    pub fn with_blobs(self, storage: BlobStorage) -> Self {
+        Self {
+            blobs: Some(Arc::new(storage)),
+            ..self
         }
     }
 
@@ -491,6 +514,13 @@ impl Executions {
             revision,
         } = changed;
         record.input.take_if(|_| record.execution.status.is_end());
+        // A failed job keeps its payload for a retry.
+        let status = record.execution.status;
+        if matches!(status, Status::Succeeded | Status::Cancelled)
+            && !record.has_pending_notifications
+        {
+            writes.extend(record.release_payload_blob());
+        }
         let space = &record.execution.space;
         let id = record.execution.id;
         let key = execution_key(space, id);
@@ -517,7 +547,6 @@ impl Executions {
         };
         let committed = match leaving {
             Some((wakeup, member)) => {
-                let status = record.execution.status;
                 Box::pin(self.commit_leave(&member, status, transaction, wakeup)).await
             }
             None => self.commits.commit(transaction).await,
@@ -539,6 +568,22 @@ impl Record {
             json = protocol::stored::keep_unknown::<Self>(&self.stored, json);
         }
         Bytes::copy_from_slice(&json)
+    }
+
+    /// The writes that delete a finished execution with its result, and release its blobs.
+    fn into_deletions(self) -> Vec<Write> {
+        let execution = &self.execution;
+        let mut writes = vec![
+            Write::Delete(execution_key(&execution.space, execution.id)),
+            Write::Delete(result_key(&execution.space, execution.id)),
+        ];
+        if let Some(ended_at_ms) = execution.ended_at_ms {
+            writes.push(index::IndexEntry::of(&self, ended_at_ms).delete(index::ENDS));
+        }
+        for blob in [self.payload_blob, self.result_blob].into_iter().flatten() {
+            writes.push(blob.set_state(BlobState::Released));
+        }
+        writes
     }
 
     /// What a finished execution counts towards `executions.keep_bytes_max`, if its record has this size.

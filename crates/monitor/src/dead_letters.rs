@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use protocol::Space;
 use protocol::time::unix_ms;
-use protocol::{Failure, Space};
 use queue::DlqEntry;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -151,12 +151,11 @@ impl Monitor {
             remaining: ids.len(),
             missing: Vec::from_iter(error),
         };
-        let queue = self.emitter.queue();
         let until = Instant::now() + TIME_MAX;
         for (_, id) in ids.into_iter().take_while(|_| Instant::now() < until) {
             let outcome = match change {
                 Change::Redrive => Box::pin(self.emitter.redrive(id)).await,
-                Change::Delete => queue.purge(id).await.map_err(|error| Failure::from(&error)),
+                Change::Delete => Box::pin(self.emitter.purge(id)).await,
             };
             match outcome {
                 Ok(is_changed) => result.changed += usize::from(is_changed),

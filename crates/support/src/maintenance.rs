@@ -29,6 +29,8 @@ pub enum Task {
     EventKeySweep,
     ExecutionSweep,
     ImageSweep,
+    /// Fails while deliveries cannot read their large payloads.
+    JobBlobRead,
     JobBlobSweep,
     QueueAudit,
     /// Fails while the audit finds that the queue differs from its counts.

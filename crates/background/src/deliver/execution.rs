@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use actors::calls::Trigger;
 use actors::invoker::{CompletedInvocation, FailedInvocation, Request, StartGate};
+use blob_store::JobBlobRecord;
 use boxed_async::boxed_async;
+use bytes::Bytes;
 use protocol::execution::Status;
 use protocol::function::Contract;
 use protocol::{
@@ -15,7 +17,6 @@ use protocol::{
 use queue::delivery::{attempts_exhausted, is_capacity_rejection};
 use queue::{Attempt, Completion, Delivery, Outcome};
 
-use crate::content::InputExcerpt;
 use crate::destinations::Payloads;
 use crate::emit::Emitter;
 use crate::executions::{
@@ -95,6 +96,8 @@ pub(super) async fn run(
     let delivery = &*attempt.leased.delivery;
     let mut submitted = read(delivery)?;
     let executions = emitter.executions();
+    // A result is always stored, so the job waits here if its space has no storage for it.
+    executions.check_output_capacity(&delivery.space)?;
     let prepared = executions.prepare(
         &delivery.space,
         id,
@@ -117,6 +120,7 @@ pub(super) async fn run(
         BeginOutcome::Obsolete => return Box::pin(skip(executions, delivery, id)).await,
     };
     check_reserved(function)?;
+    executions.load_payload(&mut submitted).await?;
     let request = request(emitter, (delivery, id), &mut submitted, function);
     if let Ok(request) = &request
         && conversion::is_needed(emitter.jobs(), request)
@@ -274,7 +278,7 @@ async fn succeed(
         phases,
         ..
     } = completed;
-    let result = match result {
+    let mut result = match result {
         Ok(result) => result,
         Err(failure) => {
             let failed = FailedInvocation {
@@ -286,6 +290,13 @@ async fn succeed(
             return fail(gate, failed).await;
         }
     };
+    let mut upload = None;
+    if result.truncated {
+        let body = reply.body.expect_whole();
+        upload = Box::pin(store_result(executions, &delivery.space, body)).await?;
+    }
+    let blob = upload.as_ref().map(|upload| &upload.blob);
+    result.url = blob.map(|_| content::result_path(&delivery.space, run.id()));
     let qualifier = submitted.qualifier.as_ref();
     let has_destination =
         destinations::has_destination(emitter, delivery, qualifier, None, Status::Succeeded);
@@ -294,20 +305,47 @@ async fn succeed(
         start,
         phases,
         result: &result,
+        blob,
     };
     let recorded = executions.succeed(run, success, has_destination);
     // The function has run, so the attempt counts.
     let (outcome, notification) = recorded
         .await
         .map_err(|error| record_failure(&error, Effect::Interrupted))?;
+    if outcome != EndOutcome::Recorded
+        && let Some((storage, upload)) = executions.blob_storage().zip(upload.as_ref())
+    {
+        Box::pin(storage.blobs.abandon(upload)).await;
+    }
     if let Some(notification) = notification {
-        notify(emitter, notification, submitted, Some((result, reply))).await?;
+        // Another attempt may have finished the execution, with another result.
+        let result = (outcome == EndOutcome::Recorded).then_some((result, reply));
+        notify(emitter, notification, submitted, result).await?;
     }
     match outcome {
         EndOutcome::Recorded => Ok(Completion::Delivered),
         EndOutcome::Superseded => Err(concurrent_change()),
         EndOutcome::Obsolete => Ok(Completion::Void),
     }
+}
+
+/// Writes a result that is too large for the config store to the blob store, if the cluster has one.
+async fn store_result(
+    executions: &Executions,
+    space: &Space,
+    body: &Bytes,
+) -> Result<Option<JobBlobRecord>, Failure> {
+    let Some(storage) = executions.blob_storage() else {
+        return Ok(None);
+    };
+    let retry_for = executions.settings().record_timeout;
+    let stored = storage.store_output(space, body, retry_for).await;
+    // The function has run, so the attempt counts.
+    stored.map_err(|failure| Failure {
+        code: ErrorCode::StoreUnavailable,
+        effect: Effect::Interrupted,
+        ..failure
+    })
 }
 
 /// Sends the notifications of an ended execution, with its payload.
@@ -319,7 +357,11 @@ async fn notify(
 ) -> Result<(), Failure> {
     let retry_for = emitter.executions().settings().record_timeout;
     let (result, reply) = result.unzip();
-    let payloads = Payloads::new(submitted.payload.clone(), &submitted.content_type, reply);
+    let payload = match &submitted.blob {
+        Some(blob) => emitter.executions().load_blob(blob).await?,
+        None => submitted.payload.clone(),
+    };
+    let payloads = Payloads::new(payload, &submitted.content_type, reply);
     let payloads = Some((payloads, submitted.trace.clone()));
     let outcome =
         destinations::notify_execution_end(emitter, notification, payloads, result, retry_for);
@@ -369,8 +411,7 @@ pub(super) async fn failed(
 ) -> Outcome {
     if let Outcome::Retry { after, .. } = outcome {
         let executions = emitter.executions();
-        let submitted = read(delivery).ok();
-        let input = submitted.map(|job| InputExcerpt::new(&job.payload, &job.content_type));
+        let input = read(delivery).ok().map(QueuedInvocation::into_excerpt);
         Box::pin(executions.record_backoff(&delivery.space, id, after, input)).await;
     }
     if !matches!(outcome, Outcome::DeadLetter { .. }) {
@@ -476,6 +517,7 @@ pub(super) fn stored_result(
         truncated: shown.truncated,
         value: shown.value,
         encoding: shown.encoding,
+        url: None,
     })
 }
 

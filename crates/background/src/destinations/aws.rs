@@ -83,6 +83,10 @@ impl Payloads {
         content::payload(&self.request, &self.request_type, bytes_max)
     }
 
+    pub(super) fn response_body(&self) -> Option<&Bytes> {
+        self.response.as_ref().map(|(body, _)| body)
+    }
+
     fn response(&self) -> Option<Content> {
         let (body, content_type) = self.response.as_ref()?;
         Some(content::payload(body, content_type, usize::MAX))

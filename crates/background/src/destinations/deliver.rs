@@ -1,5 +1,6 @@
 //! Delivers completion notices to URLs, event types, queues and topics.
 
+use blob_store::JobBlob;
 use bytes::Bytes;
 use protocol::destination::Message;
 use protocol::event::{EncodedEvent, Event};
@@ -27,6 +28,9 @@ pub struct CompletionNotice {
     /// The message for the target of a `DeadLetterConfig`, which does not get the event.
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     pub(super) dead_letter: Option<Message>,
+    /// Holds the whole data for a function. It replaces the event's truncated data at delivery.
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) blob: Option<JobBlob>,
 }
 
 impl CompletionNotice {

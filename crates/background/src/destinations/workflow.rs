@@ -9,7 +9,9 @@ use protocol::{Failure, api};
 use queue::DeliveryId;
 use workflows::{EndedWorkflow, Head};
 
-use super::{CompletionEvent, InvocationDetails, Payloads, function_has_destination, notify};
+use super::{
+    CompletionEvent, InvocationDetails, Payloads, add_links, function_has_destination, notify,
+};
 use crate::content;
 use crate::emit::Emitter;
 
@@ -66,7 +68,7 @@ pub(crate) async fn notify_end(
     if ended.number > 1 {
         id = derive_id(id, &format!("end {}", ended.number));
     }
-    let completion = CompletionEvent {
+    let mut completion = CompletionEvent {
         id: DeliveryId::from_bytes(id),
         data: InvocationEnded {
             space: execution.space,
@@ -91,5 +93,6 @@ pub(crate) async fn notify_end(
         callback: start.callback.as_deref(),
         trace: ended.trace,
     };
+    add_links(&mut completion.data, head.id, true);
     notify(emitter, completion, Duration::ZERO).await
 }

@@ -1,10 +1,12 @@
 //! Returns accepted events to their groups: dead letters, and events that were queued before their function had a limit.
+//! Also deletes dead letters.
 
 use protocol::{Event, Failure};
 use queue::{Delivery, DeliveryId, LeasedDelivery, Origin};
 
 use super::{Emitter, write};
 use crate::content;
+use crate::executions::blob_of;
 use crate::groups::{self, GroupId, Place, requeue};
 
 impl Emitter {
@@ -28,6 +30,28 @@ impl Emitter {
         Box::pin(groups.move_event(&group, delivery, Place::End, 0)).await?;
         queue.purge(id).await.map_err(of_queue)?;
         Ok(true)
+    }
+
+    /// Deletes a dead letter, with the blob that holds its data. Returns `false` if the ID is unknown.
+    ///
+    /// # Errors
+    /// Fails if the queue is unavailable.
+    pub async fn purge(&self, id: DeliveryId) -> Result<bool, Failure> {
+        let of_queue = |error: queue::Error| Failure::from(&error);
+        let storage = self.executions().blob_storage();
+        let mut letter = None;
+        if storage.is_some_and(|storage| storage.blobs.total_usage().notifications > 0) {
+            letter = self.queue().find_in_dlq(id).await.map_err(of_queue)?;
+        }
+        let is_purged = self.queue().purge(id).await.map_err(of_queue)?;
+        if is_purged
+            && let Some(letter) = letter
+            && matches!(letter.delivery.origin, Origin::End(_))
+            && let Some(blob) = blob_of(&letter.delivery)
+        {
+            self.executions().release_blob(&blob).await;
+        }
+        Ok(is_purged)
     }
 
     /// Moves a queued event that is not a member into its group. Returns `false` if it has no group.

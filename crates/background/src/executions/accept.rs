@@ -7,6 +7,7 @@
 
 use std::time::SystemTime;
 
+use blob_store::JobBlobRecord;
 use bytes::Bytes;
 use protocol::execution::Status;
 use protocol::time::unix_ms;
@@ -136,14 +137,16 @@ impl Executions {
     /// Dropping the future may leave an unacknowledged record. The next request with the same key claims it, or the
     /// sweep removes it.
     pub async fn accept(&self, new: &NewExecution<'_>) -> Result<Accepted, Error> {
-        self.accept_with(new, None).await
+        self.accept_with(new, None, None).await
     }
 
     /// Like [`Executions::accept`]. With a `placement`, the delivery is stored too, so the caller need not queue it.
+    /// An `upload` becomes the execution's payload in the same commit.
     pub(super) async fn accept_with(
         &self,
         new: &NewExecution<'_>,
         mut placement: Option<&Placement<'_>>,
+        upload: Option<&JobBlobRecord>,
     ) -> Result<Accepted, Error> {
         let claim_at = Instant::now() + self.settings.claim_after;
         let key = new.key.as_ref().map(|key| key_of(new, key));
@@ -166,10 +169,13 @@ impl Executions {
             let outcome = match lookup {
                 KeyLookup::Resolved(accepted) => return Ok(accepted),
                 KeyLookup::Free(precondition) => {
-                    self.admit_key(new, precondition).await?;
+                    self.admit(new, precondition).await?;
                     let key = key.as_ref().zip(payload.as_ref());
-                    let (record, transaction) =
+                    let (mut record, mut transaction) =
                         self.new_record(new, ExecutionId::at(new.accepted_at), key, precondition);
+                    if let Some(upload) = upload {
+                        record.attach_payload(upload, &mut transaction);
+                    }
                     let queued = Accepted::Known(record.execution.id, Status::Queued);
                     match placement {
                         Some(Placement::Parked(parking)) => {
@@ -192,7 +198,7 @@ impl Executions {
                     }
                 }
                 KeyLookup::Removed => continue,
-                KeyLookup::BeingQueued(stored) => self.claim(new.space, *stored).await,
+                KeyLookup::BeingQueued(stored) => self.claim(new.space, *stored, upload).await,
             };
             match outcome {
                 Ok(claim) => {
@@ -250,14 +256,15 @@ impl Executions {
             id,
             space,
             revision,
-            record,
+            mut record,
             ..
         } = *claim;
         let key = execution_key(&space, id);
-        let writes = [Some(key.clone()), record.key].into_iter().flatten();
+        let release = record.release_payload_blob();
+        let keys = [Some(key.clone()), record.key].into_iter().flatten();
         let transaction = Transaction {
             preconditions: vec![(key, Precondition::At(revision))],
-            writes: writes.map(Write::Delete).collect(),
+            writes: keys.map(Write::Delete).chain(release).collect(),
         };
         self.recent.forget(id);
         if let Err(error) = self.commits.commit(transaction).await {
@@ -305,40 +312,35 @@ impl Executions {
     }
 
     /// Makes the record of a new execution, and a transaction that writes its idempotency key. Returns `None` if the key
-    /// is in use, or cannot be added.
+    /// is in use, or the execution is not admitted.
     pub(super) async fn draft_if_new(
         &self,
         new: &NewExecution<'_>,
         id: ExecutionId,
     ) -> Result<Option<(Record, Transaction)>, Error> {
         let Some(key) = &new.key else {
-            return Ok(Some(self.new_record(new, id, None, Precondition::Absent)));
+            let is_admitted = self.admit(new, Precondition::Absent).await.is_ok();
+            return Ok(is_admitted.then(|| self.new_record(new, id, None, Precondition::Absent)));
         };
         let payload = hex::encode(Sha256::digest(key.payload));
         let key = key_of(new, key);
         match self.look_up_key(new, &key, &payload).await {
-            Ok(KeyLookup::Free(precondition))
-                if self.admit_key(new, precondition).await.is_ok() =>
-            {
-                Ok(Some(self.new_record(
-                    new,
-                    id,
-                    Some((&key, &payload)),
-                    precondition,
-                )))
-            }
+            Ok(KeyLookup::Free(precondition)) if self.admit(new, precondition).await.is_ok() => Ok(
+                Some(self.new_record(new, id, Some((&key, &payload)), precondition)),
+            ),
             Ok(_) | Err(Error::KeyReused(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// Counts a key that is not stored yet. A manual retry is exempt, because it frees the storage of a failed job.
-    async fn admit_key(
-        &self,
-        new: &NewExecution<'_>,
-        precondition: Precondition,
-    ) -> Result<(), Error> {
-        if new.key.is_some() && new.retry_of.is_none() && precondition == Precondition::Absent {
+    /// Checks that there is storage for a result, and counts a key that is not stored yet. A manual retry is exempt,
+    /// because it frees the storage of a failed job.
+    async fn admit(&self, new: &NewExecution<'_>, precondition: Precondition) -> Result<(), Error> {
+        if new.retry_of.is_some() {
+            return Ok(());
+        }
+        self.check_output_capacity(new.space)?;
+        if new.key.is_some() && precondition == Precondition::Absent {
             self.key_quota.admit(new.space.as_str()).await?;
         }
         Ok(())
@@ -459,6 +461,8 @@ impl Executions {
             attempts_before_turn: None,
             input: None,
             result_bytes: None,
+            payload_blob: None,
+            result_blob: None,
             progress: None,
             is_delayed: false,
             stored: Bytes::new(),
@@ -523,6 +527,7 @@ impl Executions {
         &self,
         space: &Space,
         stored: VersionedRecord,
+        upload: Option<&JobBlobRecord>,
     ) -> Result<EnqueueClaim, StoreError> {
         let VersionedRecord {
             mut record,
@@ -530,9 +535,16 @@ impl Executions {
         } = stored;
         record.fencing_token += 1;
         let id = record.execution.id;
-        let at = Some(Precondition::At(revision));
         let key = execution_key(space, id);
-        let revision = self.store.put(&key, record.write(), at).await?;
+        let mut transaction = Transaction {
+            preconditions: vec![(key.clone(), Precondition::At(revision))],
+            writes: Vec::new(),
+        };
+        if let Some(upload) = upload {
+            record.attach_payload(upload, &mut transaction);
+        }
+        transaction.writes.push(Write::Put(key, record.write()));
+        let revision = self.store.commit(transaction).await?;
         tracing::info!(execution = %id, node = record.execution.accepted_by, "execution not queued in time by the node that accepted it, queueing it here");
         Ok(EnqueueClaim {
             id,

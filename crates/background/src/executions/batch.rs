@@ -48,7 +48,7 @@ pub async fn submit_together(
     let mut wakeup = None;
     for (index, (mut record, mut own)) in drafts.into_iter().map_while(|draft| draft).enumerate() {
         let id = record.execution.id;
-        let parked = delivery(&calls[index].0, &news[index], id, 0);
+        let parked = delivery(&calls[index].0, None, &news[index], id, 0);
         let name = position.name(index, id);
         let joining = executions.add_member(&mut record, &mut own, &parked, name);
         // `submit` reports why this call cannot join.
@@ -108,6 +108,10 @@ fn leading_members<'a>(
             && jobs.orders_groups_of(new.space, new.function_id);
         let is_plain = !function.is_durable()
             && new.not_before.is_none()
+            && jobs
+                .executions()
+                .storage_for_payload(request.payload.len())
+                .is_none()
             && options.key.as_ref().is_none_or(|key| keys.insert(key));
         if !is_member || !is_plain || bytes > PAYLOAD_BYTES_MAX {
             break;

@@ -46,6 +46,7 @@ pub(crate) async fn convert(
     let key = execution_key(&request.space, id);
     let check = IndexEntry::of(&record, record.expires_at_ms + LOST_AFTER_MS);
     let mut writes = record.unpark();
+    writes.extend(record.release_payload_blob());
     writes.extend([Write::Delete(key.clone()), check.delete(CHECKS)]);
     let removal = Transaction {
         preconditions: vec![(key, Precondition::At(revision))],

@@ -8,7 +8,7 @@ use support::failure_log::FailureSummary;
 use support::maintenance::Task;
 
 use super::payloads::PAYLOADS;
-use super::{CompletionNotifier, Error, Executions};
+use super::{BlobStorage, CompletionNotifier, Error, Executions};
 use crate::key_retention::{OF_EVENTS, OF_EXECUTIONS};
 
 /// The usage from which the largest space is looked for.
@@ -17,7 +17,7 @@ const LARGEST_FROM_PERCENT: u64 = 40;
 /// The most spaces that are compared.
 const SPACES_MAX: usize = 100;
 
-/// Storage usage of delayed and failed jobs, groups and idempotency keys, for `hearth doctor`.
+/// Storage usage of delayed and failed jobs, groups, idempotency keys and blobs, for `hearth doctor`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Capacity {
     /// Usage of `executions.delayed_bytes_max`. No space is rejected below 80%.
@@ -28,13 +28,15 @@ pub struct Capacity {
     pub failed: Usage,
     /// Usage of `executions.keys_max`.
     pub keys: Usage,
+    /// Usage of `executions.blobs_bytes_max`, or of the lower limit that this node's disk allows.
+    pub blobs: Usage,
 }
 
 /// The usage of a limit that all spaces share.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub percent: u64,
-    /// The space with the most entries. `None` while usage is low.
+    /// The space that uses the most. It may be `None` while usage is low.
     pub largest_space: Option<String>,
 }
 
@@ -65,6 +67,7 @@ impl Executions {
             keys: self
                 .usage(keys, &[OF_EXECUTIONS.prefix, OF_EVENTS.prefix])
                 .await?,
+            blobs: self.blob_storage().map_or_default(BlobStorage::usage),
         })
     }
 
@@ -98,7 +101,12 @@ impl Executions {
         support::periodic(
             Task::ExecutionSweep,
             Pace::Every(self.settings.sweep_interval),
-            || self.sweep_if_due(notifier),
+            || {
+                if let Some(storage) = self.blob_storage() {
+                    storage.report();
+                }
+                self.sweep_if_due(notifier)
+            },
             |error, FailureSummary { seconds, .. }| {
                 tracing::warn!(%error, seconds, "removing old executions failed");
             },

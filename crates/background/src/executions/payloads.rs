@@ -4,6 +4,8 @@
 //! that fit an etcd request. The manifest is written first and deleted last, so no part is orphaned. Empty keys in
 //! `parked/failed/` count the storage of each function.
 //!
+//! A large payload stays in the blob store, and the parts hold only its reference.
+//!
 //! If a function has used up its share, the job still fails, but only the manifest is stored. Its delivery stays in the
 //! queue with the payload, and tries to store it at each lease. The job cannot run again, because it has finished.
 
@@ -21,11 +23,10 @@ use store::{
     Entry, Error as StoreError, Precondition, Revision, Transaction, Write, unless_conflict,
 };
 
-use super::index::{ENDS, IndexEntry};
 use super::submit::QueuedInvocation;
 use super::{
-    Error, Executions, PAGE, Record, concurrent_change, delivery_id, execution_key, not_found,
-    now_ms, removal_mark, result_key,
+    Error, Executions, PAGE, Record, concurrent_change, delivery_id, not_found, now_ms,
+    removal_mark,
 };
 use crate::content;
 use crate::parked::{self, Parked, Reservation};
@@ -73,8 +74,17 @@ impl Executions {
             let input = stored.and_then(|stored| stored.record.input);
             return Ok(input.map(|input| input.to_content()));
         }
-        let submitted = self.read_payload(execution).await?;
-        Ok(submitted.map(|kept| content::payload(&kept.payload, &kept.content_type, usize::MAX)))
+        let Some(kept) = self.read_payload(execution).await? else {
+            return Ok(None);
+        };
+        Ok(Some(match self.payload_of(&kept).await {
+            Ok(payload) => content::payload(&payload, &kept.content_type, usize::MAX),
+            // The job itself must stay readable while the nodes with its payload are down.
+            Err(_) => Content {
+                url: Some(content::payload_path(&execution.space, execution.id)),
+                ..kept.into_excerpt().to_content()
+            },
+        }))
     }
 
     pub(super) async fn read_payload(
@@ -169,21 +179,15 @@ impl Executions {
         let stored = self.read(space, id).await?;
         let record = stored.ok_or_else(|| not_found(space, id))?.record;
         let status = record.execution.status;
-        let (Status::Failed | Status::Expired, Some(ended_at_ms)) =
-            (status, record.execution.ended_at_ms)
-        else {
+        if !matches!(status, Status::Failed | Status::Expired) {
             let why = format!("its status is {status}, expected failed or expired");
             return Err(Error::NotDeletable { id, why });
-        };
+        }
         self.keep_status_in_key(&record).await?;
-        let mut writes = vec![
-            Write::Delete(execution_key(space, id)),
-            Write::Delete(result_key(space, id)),
-            IndexEntry::of(&record, ended_at_ms).delete(ENDS),
-        ];
+        let delivery = delivery_id(id, record.fencing_token);
+        let mut writes = record.into_deletions();
         if let Some((kept, _)) = self.read_manifest(space, id).await? {
             self.remove_payload(&kept).await?;
-            let delivery = delivery_id(id, record.fencing_token);
             writes.extend(kept.is_queued.then(|| removal_mark(delivery)));
         }
         self.commits.commit(unconditional(writes)).await?;

@@ -92,12 +92,14 @@ async fn resubmit(
     let executions = jobs.executions();
     let id = failed.id;
     let space = &failed.space;
+    // The new job gets its own blob, so that each can be deleted without the other.
+    let payload = executions.payload_of(&submitted).await?;
     let request = Request {
         id: id.invocation_id(),
         space: space.clone(),
         function_id: failed.function_id,
         version: None,
-        payload: submitted.payload,
+        payload,
         content_type: submitted.content_type,
         call: None,
         // The retry continues the trace, but starts a new chain of deliveries.
@@ -137,12 +139,8 @@ async fn resubmit(
     };
     let linking = async {
         let linked = executions.change(space, id, Duration::ZERO, |record| {
-            record
-                .execution
-                .retried_as
-                .replace(new)
-                .is_none()
-                .then(Vec::new)
+            let is_first = record.execution.retried_as.replace(new).is_none();
+            is_first.then(|| Vec::from_iter(record.release_payload_blob()))
         });
         let already_retried = matches!(linked.await?, Some((_, false)));
         executions.release_payload(space, id).await?;

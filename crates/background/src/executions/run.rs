@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use blob_store::JobBlob;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use protocol::execution::{Attempt, Status, Trouble};
@@ -125,6 +126,8 @@ pub struct Success<'a> {
     pub start: StartKind,
     pub phases: Phases,
     pub result: &'a api::ExecutionResult,
+    /// The whole result, if `result` is truncated.
+    pub blob: Option<&'a JobBlob>,
 }
 
 impl Executions {
@@ -255,6 +258,7 @@ impl Executions {
             start,
             phases,
             result,
+            blob,
         } = success;
         let result = serde_json::to_vec(result).expect("a result can be serialized");
         let result = Bytes::from(result);
@@ -269,7 +273,9 @@ impl Executions {
                 attempt.version = run.version;
             }
             record.result_bytes = Some(result.len());
-            vec![Write::Put(result_key(&run.space, run.id), result.clone())]
+            let mut writes = vec![Write::Put(result_key(&run.space, run.id), result.clone())];
+            writes.extend(blob.map(|blob| record.attach_result(blob)));
+            writes
         });
         let (outcome, notification) = ended.await?;
         if outcome == EndOutcome::Recorded {

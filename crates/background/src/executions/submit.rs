@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use actors::invoker;
+use blob_store::{JobBlob, JobBlobRecord};
 use bytes::Bytes;
 use protocol::execution::{Status, check_group};
 use protocol::invocation::TraceContext;
@@ -14,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::accept::{Parking, Placement};
 use super::atomic_enqueue::AtomicEnqueue;
-use super::{Accepted, Error, IdempotencyKey, JobContext, NewExecution, delivery_id};
+use super::{Accepted, BlobStorage, Error, IdempotencyKey, JobContext, NewExecution, delivery_id};
+use crate::content::InputExcerpt;
 use crate::loops;
 use crate::node::loaded;
 
@@ -49,8 +51,15 @@ pub(crate) struct QueuedInvocation {
     /// The execution's fencing token when this delivery was queued.
     #[serde(rename = "c")]
     pub(crate) fencing_token: u32,
+    /// Empty while `blob` is set.
     #[serde(rename = "p")]
     pub(crate) payload: Bytes,
+    /// Holds a large payload.
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) blob: Option<Box<JobBlob>>,
+    /// The beginning of a large payload.
+    #[serde(rename = "x", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) excerpt: Option<Box<InputExcerpt>>,
     #[serde(rename = "t")]
     pub(crate) content_type: String,
     #[serde(rename = "w", default)]
@@ -65,6 +74,14 @@ impl QueuedInvocation {
     pub(crate) fn encode(&self) -> Bytes {
         let event = rmp_serde::to_vec_named(self).expect("an invocation can be serialized");
         event.into_boxed_slice().into()
+    }
+
+    /// The beginning of the payload, which needs no read of its blob.
+    pub(crate) fn into_excerpt(self) -> InputExcerpt {
+        match self.excerpt {
+            Some(excerpt) => *excerpt,
+            None => InputExcerpt::new(&self.payload, &self.content_type),
+        }
     }
 }
 
@@ -147,13 +164,7 @@ pub async fn submit(
         options,
         age_max,
     )?;
-    let not_before = new.not_before;
     let is_grouped = new.group.is_some() && jobs.orders_groups_of(new.space, new.function_id);
-    let position = if is_grouped && not_before.is_none() {
-        Some(Box::pin(jobs.groups().next_position()).await?)
-    } else {
-        None
-    };
     // A workflow waits for its group as a job.
     let name = options.key.as_deref().filter(|_| function.is_durable());
     let workflow_name = name.map(protocol::workflow::name_of_key);
@@ -162,9 +173,69 @@ pub async fn submit(
     {
         return Box::pin(start_workflow(jobs, &request, &new)).await;
     }
-    let is_parked = is_grouped || not_before.is_some();
+    let job = NewJob {
+        request: &request,
+        new: &new,
+        is_grouped,
+        workflow_name,
+    };
+    match executions.storage_for_payload(request.payload.len()) {
+        Some(storage) => Box::pin(store_with_blob(jobs, storage, job)).await,
+        None => store(jobs, job, None).await,
+    }
+}
+
+/// A valid request that does not start a workflow at once.
+struct NewJob<'a> {
+    request: &'a invoker::Request,
+    new: &'a NewExecution<'a>,
+    is_grouped: bool,
+    workflow_name: Option<String>,
+}
+
+/// Writes a large payload to the blob store, and then stores its job.
+async fn store_with_blob(
+    jobs: &JobContext,
+    storage: &BlobStorage,
+    job: NewJob<'_>,
+) -> Result<(ExecutionId, Option<Status>), Error> {
+    // A repeated request needs no storage, so it succeeds even if there is none.
+    if let Some(known) = jobs.executions().find_by_key(job.new).await? {
+        return Ok(known);
+    }
+    let is_retry = job.new.retry_of.is_some();
+    let uploading = storage.store_payload(job.new.space, &job.request.payload, is_retry);
+    let upload = uploading.await?;
+    let stored = store(jobs, job, Some(&upload)).await;
+    if stored.is_err() {
+        // This has no effect if the job was stored despite the error.
+        storage.blobs.abandon(&upload).await;
+    }
+    stored
+}
+
+/// Stores a job's record, and queues or parks its delivery.
+async fn store(
+    jobs: &JobContext,
+    job: NewJob<'_>,
+    upload: Option<&JobBlobRecord>,
+) -> Result<(ExecutionId, Option<Status>), Error> {
+    let NewJob {
+        request,
+        new,
+        is_grouped,
+        workflow_name,
+    } = job;
+    let executions = jobs.executions();
+    let blob = upload.map(|upload| &upload.blob);
+    let position = if is_grouped && new.not_before.is_none() {
+        Some(Box::pin(jobs.groups().next_position()).await?)
+    } else {
+        None
+    };
+    let is_parked = is_grouped || new.not_before.is_some();
     // A parked delivery receives its fencing token when it is released.
-    let make_delivery = &|id| delivery(&request, &new, id, u32::from(!is_parked));
+    let make_delivery = &|id| delivery(request, blob, new, id, u32::from(!is_parked));
     let placement = if is_parked {
         Some(Placement::Parked(Parking {
             make_delivery,
@@ -180,7 +251,9 @@ pub async fn submit(
             .is_possible(executions)
             .then_some(Placement::Queued(queueing))
     };
-    let accepted = executions.accept_with(&new, placement.as_ref()).await;
+    let accepted = executions
+        .accept_with(new, placement.as_ref(), upload)
+        .await;
     let accepted = accepted.map_err(|error| match error {
         // Even if the write took effect, nothing has been queued, so nothing runs.
         Error::Store(error) if !is_parked => {
@@ -195,7 +268,7 @@ pub async fn submit(
         Accepted::Expired(id) => Ok((id, None)),
         Accepted::New(claim) => {
             let id = claim.id;
-            let deliveries = vec![delivery(&request, &new, id, claim.fencing_token)];
+            let deliveries = vec![delivery(request, blob, new, id, claim.fencing_token)];
             if let Err(failure) = jobs.queue().enqueue(deliveries).await {
                 executions.withdraw(claim).await;
                 return Err(failure.into());
@@ -293,8 +366,10 @@ async fn start_workflow(
     }
 }
 
+/// Makes the delivery of a job. With a `blob`, it has only a reference to the payload.
 pub(super) fn delivery(
     request: &invoker::Request,
+    blob: Option<&JobBlob>,
     new: &NewExecution<'_>,
     id: ExecutionId,
     fencing_token: u32,
@@ -306,7 +381,9 @@ pub(super) fn delivery(
     }
     let submitted = QueuedInvocation {
         fencing_token,
-        payload: request.payload.clone(),
+        payload: blob.map_or_else(|| request.payload.clone(), |_| Bytes::new()),
+        blob: blob.cloned().map(Box::new),
+        excerpt: blob.map(|_| Box::new(InputExcerpt::new(&request.payload, &request.content_type))),
         content_type: request.content_type.clone(),
         trace,
         qualifier: new.qualifier.cloned(),

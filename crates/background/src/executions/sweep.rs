@@ -155,6 +155,7 @@ impl Executions {
         self.store.put(PROGRESS_KEY, progress.into(), None).await?;
         report.keys = self.sweep_keys(now).await?;
         self.sweep_cancellations(now).await?;
+        Box::pin(self.sweep_blobs(now)).await?;
         if report != SweepReport::default() {
             tracing::debug!(swept = ?report, "old executions removed");
         }
@@ -355,6 +356,8 @@ impl Executions {
             // No precondition: an ended execution stays ended.
             self.store.commit(unconditional(writes)).await?;
         }
+        let deleted: HashSet<_> = expired.iter().map(|entry| entry.id).collect();
+        Box::pin(self.release_blobs_of(&deleted)).await?;
         Ok(expired.len())
     }
 

@@ -76,6 +76,8 @@ impl Executions {
             attempts_before_turn: None,
             input: None,
             result_bytes: None,
+            payload_blob: None,
+            result_blob: None,
             progress: None,
             is_delayed: false,
             stored: Bytes::new(),

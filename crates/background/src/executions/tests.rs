@@ -116,6 +116,7 @@ impl Cluster {
             start: StartKind::Warm,
             phases: Phases::default(),
             result: &result,
+            blob: None,
         };
         let ended = self.nodes[node].succeed(run, success, false);
         ended.await.unwrap().0 == EndOutcome::Recorded
@@ -151,6 +152,7 @@ fn result(text: &str) -> api::ExecutionResult {
         truncated: false,
         value: serde_json::value::to_raw_value(text).unwrap(),
         encoding: None,
+        url: None,
     }
 }
 

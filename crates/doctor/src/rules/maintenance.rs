@@ -76,6 +76,13 @@ fn describe(failing: &FailingTask) -> Option<Problem> {
             let remedy = "search the node's log for `queue drift detected`, and check whether something else changes the queue's storage";
             return Some(Problem::new(Error, text, remedy).about("queue_drift"));
         }
+        Task::JobBlobRead => {
+            let text = format!(
+                "jobs or notifications wait because their large payloads cannot be read: {error}"
+            );
+            let remedy = "start the nodes that are down; if their disks are lost, cancel the jobs and submit them again";
+            return Some(Problem::new(Error, text, remedy).about("job_blob_reads"));
+        }
         Task::AccountSweep => ("accounts", "maintaining signing keys and sessions"),
         Task::ArchiveSweep => ("archives", "copying and removing code archives"),
         Task::DeadLetterSweep => ("dead_letters", "removing old dead letters"),

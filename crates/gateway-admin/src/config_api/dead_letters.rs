@@ -118,12 +118,8 @@ pub(super) async fn purge(
     State(shared): State<Arc<GatewayState>>,
     PathParams(id): PathParams<String>,
 ) -> Result<StatusCode, Error> {
-    let is_purged = shared.emitter.queue().purge(parse(&id)?).await;
-    no_content(
-        &shared,
-        &id,
-        is_purged.map_err(|error| Failure::from(&error))?,
-    )
+    let is_purged = shared.emitter.purge(parse(&id)?).await?;
+    no_content(&shared, &id, is_purged)
 }
 
 /// The response to a change: 204, unless this node has no such dead letter.

@@ -348,12 +348,14 @@ async fn result_not_sent_by_lost_node_is_sent_later() {
         truncated: false,
         value: to_raw_value("done").unwrap(),
         encoding: None,
+        url: None,
     };
     let success = background::executions::Success {
         node: "n2",
         start: StartKind::Warm,
         phases: Phases::default(),
         result: &result,
+        blob: None,
     };
     let ended = executions.succeed(&run, success, false);
     ended.await.unwrap();

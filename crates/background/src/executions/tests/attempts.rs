@@ -28,6 +28,8 @@ async fn fail_with_payload(cluster: &Cluster, bytes: usize) -> Execution {
     let submitted = QueuedInvocation {
         fencing_token: 1,
         payload: vec![b'x'; bytes].into(),
+        blob: None,
+        excerpt: None,
         content_type: "text/plain".into(),
         trace: protocol::invocation::TraceContext::default(),
         qualifier: None,

@@ -357,6 +357,8 @@ async fn fail(node: &Emitter, id: ExecutionId, fencing_token: u32) {
     let queued = QueuedInvocation {
         fencing_token,
         payload: Bytes::from_static(b"x"),
+        blob: None,
+        excerpt: None,
         content_type: "text/plain".to_owned(),
         trace: TraceContext::default(),
         qualifier: None,

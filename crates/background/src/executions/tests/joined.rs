@@ -32,7 +32,7 @@ async fn accept(node: &Emitter, key: Option<(&str, &str)>) -> Result<ExecutionId
         queue: node.jobs().queue(),
         make_delivery,
     });
-    match Box::pin(node.executions().accept_with(&new, Some(&placement))).await? {
+    match Box::pin(node.executions().accept_with(&new, Some(&placement), None)).await? {
         Accepted::Known(id, Status::Queued) => Ok(id),
         other => panic!("{other:?}"),
     }

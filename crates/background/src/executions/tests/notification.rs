@@ -41,6 +41,7 @@ async fn ended_execution_needs_notification_until_marked_notified() {
         start: StartKind::Warm,
         phases: Phases::default(),
         result: &answered,
+        blob: None,
     };
     let ended = first.succeed(&run, success, false);
     let (outcome, notification) = ended.await.unwrap();

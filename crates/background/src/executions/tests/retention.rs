@@ -136,6 +136,7 @@ async fn large_results_are_evicted_by_size() {
             start: StartKind::Warm,
             phases: Phases::default(),
             result: &result,
+            blob: None,
         };
         node.succeed(&run, success, false).await.unwrap();
     }

@@ -11,11 +11,14 @@ use queue::Delivery;
 /// Deliveries of up to this size are not counted, because the queue bounds their number.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
+/// With each smaller result, the expected size shrinks by this part. A few small results between large ones thus change little.
+const DECAY_DIVISOR: usize = 16;
+
 /// The memory that functions share for their running deliveries.
 #[derive(Debug)]
 pub(crate) struct MemoryBudget {
     budget: Arc<FairBudget>,
-    /// The size of each function's last result, if it was large.
+    /// The expected size of each function's results, if they are large.
     result_bytes: Mutex<HashMap<(Space, FunctionId), usize>>,
 }
 
@@ -61,8 +64,10 @@ impl MemoryBudget {
     pub(crate) fn record_result(&self, delivery: &Delivery, bytes: usize) {
         let function = function_of(delivery);
         let mut result_bytes = self.result_bytes.lock();
-        if bytes > SMALL_BYTES_MAX {
-            result_bytes.insert(function, bytes);
+        let earlier = result_bytes.get(&function).copied().unwrap_or(0);
+        let expected = bytes.max(earlier - earlier / DECAY_DIVISOR);
+        if expected > SMALL_BYTES_MAX {
+            result_bytes.insert(function, expected);
         } else {
             result_bytes.remove(&function);
         }
@@ -120,12 +125,16 @@ mod tests {
     }
 
     #[test]
-    fn jobs_reserve_the_size_of_the_last_result() {
+    fn jobs_reserve_the_size_of_recent_results() {
         let memory = MemoryBudget::new(512 << 20);
         memory.record_result(&job("f"), 5 * MIB);
         assert!(fill(&memory, "f", 100).len() <= 90);
         assert_eq!(fill(&memory, "other", 100).len(), 600);
         memory.record_result(&job("f"), 100);
+        assert!(fill(&memory, "f", 100).len() <= 100);
+        for _ in 0..100 {
+            memory.record_result(&job("f"), 100);
+        }
         assert_eq!(fill(&memory, "f", 100).len(), 600);
     }
 

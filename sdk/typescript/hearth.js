@@ -10,19 +10,31 @@ import * as http from "node:http";
 import * as https from "node:https";
 import { unescape } from "node:querystring";
 import { buffer } from "node:stream/consumers";
-import { setTimeout as sleep } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import { unzipSync } from "node:zlib";
 
 const ATTEMPTS = 5;
 const BATCH_LEN_MAX = 1000;
 const DECOMPRESSED_BYTES_MAX = 64 << 20;
+const PROGRESS_BYTES_MAX = 4096;
+const LINE_BYTES_MAX = 64 << 10;
+// The payloads that `map` sends in one request, and the ones that it keeps in flight.
+const MAP_BATCH_BYTES = 1 << 20;
+const MAP_BYTES_MAX = 256 << 20;
 // Default timeouts: for requests that only store something, and for those that wait for a function.
 const SHORT_MS = 60_000;
 const LONG_MS = 900_000;
+const CONNECT_TIMEOUT_MS = 10_000;
+// How long a node holds a request for a result. Proxies commonly wait 30 s or more for a response.
+const WAIT_MS_MAX = 20_000;
+// Some proxies close a connection that was idle for 5 s, and a request that is sent just then has an unknown outcome.
+const IDLE_TIMEOUT_MS = 4000;
 // Node.js fires longer timers immediately.
 const TIMER_MS_MAX = 2 ** 31 - 1;
 const FINAL_STATUSES = ["succeeded", "failed", "cancelled", "expired"];
+// With this charset, a node treats a result as bytes even if it happens to be valid UTF-8.
+const BYTES_TYPE = "application/octet-stream; charset=binary";
 // The AWS_ENDPOINT_URL_LAMBDA that a node gives a workflow. The key in its path replaces a signature.
 const INSTANCE_ENDPOINT = /^http:\/\/[^/]+\/lambda\/[0-9a-f]{64}$/;
 
@@ -86,25 +98,25 @@ export class RetryAfter extends Error {
 
 /** Calls a node. Without `url`, it finds the node, the token and the space in the environment. */
 export class Client {
-  #options;
+  #api;
 
   constructor(options = {}) {
-    this.#options = options;
+    this.#api = new Api(options);
   }
 
   /** Runs a function and returns its result. */
   async invoke(name, payload = null, { timeoutMs = LONG_MS } = {}) {
     if (activeFake) return activeFake.record({ method: "invoke", name, payload });
-    const body = JSON.stringify({ function_name: name, payload });
-    return decode(await this.#request("/invoke", body, after(timeoutMs), { isInvocation: true }), "result");
+    const body = encode({ function_name: name, payload });
+    return decode(await this.#api.request("POST", "/invoke", body, after(timeoutMs), { isInvocation: true }), "result");
   }
 
   /** Queues a job or starts a workflow, and returns its ID. */
   async enqueue(name, payload = null, { timeoutMs = SHORT_MS, ...options } = {}) {
     const job = { payload, ...options };
-    const body = JSON.stringify({ function_name: name, async: true, ...toItem(job) });
+    const body = encode({ function_name: name, async: true, ...toItem(job) });
     if (activeFake) return activeFake.enqueue(name, job);
-    const outcome = toExecutionId(await this.#request("/invoke", body, after(timeoutMs), { isIdempotent: job.key != null }));
+    const outcome = toExecutionId(await this.#api.request("POST", "/invoke", body, after(timeoutMs), { isIdempotent: job.key != null }));
     if (outcome instanceof HearthError) throw outcome;
     return outcome;
   }
@@ -116,7 +128,7 @@ export class Client {
     const chunks = [];
     for (let start = 0; start < all.length; start += BATCH_LEN_MAX) {
       const items = all.slice(start, start + BATCH_LEN_MAX).map(toItem);
-      chunks.push({ start, items, body: JSON.stringify({ function_name: name, items }) });
+      chunks.push({ start, items, body: encode({ function_name: name, items }) });
     }
     if (activeFake) return all.map((job) => activeFake.enqueue(name, job));
     const accepted = new Map();
@@ -127,7 +139,7 @@ export class Client {
         // Later jobs must not overtake a rejected job of their group.
         if (rejected.size > 0) throw new HearthError("not sent, because an earlier job was rejected", "not_sent");
         const isIdempotent = items.every((item) => item.idempotency_key !== undefined);
-        outcomes = (await this.#request("/invoke/batch", body, after(timeoutMs), { isIdempotent })).results.map(toExecutionId);
+        outcomes = (await this.#api.request("POST", "/invoke/batch", body, after(timeoutMs), { isIdempotent })).results.map(toExecutionId);
       } catch (error) {
         if (!(error instanceof HearthError)) throw error;
         outcomes = items.map(() => error);
@@ -140,6 +152,24 @@ export class Client {
     if (rejected.size > 0) throw new BatchError(accepted, rejected);
     return [...accepted.values()];
   }
+  async *map(name, payloads, options = {}) {
+    const { key = randomUUID(), inFlight = BATCH_LEN_MAX, returnErrors = false, timeoutMs = LONG_MS } = options;
+    if (!Number.isInteger(inFlight) || inFlight < 1) throw new TypeError(`inFlight is ${inspect(inFlight)}, expected a positive integer`);
+    const jobs = numberJobs(payloads, checkKey(key));
+    const outcomes = activeFake?.map(name, jobs) ?? new MapWindow(this.#api, name, jobs, inFlight, timeoutMs).outcomes();
+    try {
+      for await (const outcome of outcomes) {
+        if (outcome instanceof HearthError && !returnErrors) throw outcome;
+        yield outcome;
+      }
+    } catch (error) {
+      // Other jobs may have been queued.
+      if (error instanceof HearthError) error.mayHaveRun = true;
+      throw error;
+    } finally {
+      await jobs.return(undefined);
+    }
+  }
 
   /** Sends an event to its subscribers. */
   async emit(type, data = null, { timeoutMs = SHORT_MS, ...options } = {}) {
@@ -149,46 +179,54 @@ export class Client {
     const headers = { event: type };
     // The node removes the quotes, which protect spaces and quotes at the ends of the key.
     if (options.key != null) headers["idempotency-key"] = `"${checkKey(options.key)}"`;
-    if (options.group != null) headers["ce-partitionkey"] = encodeURIComponent(options.group);
+    if (options.group != null) headers["ce-partitionkey"] = encodeURIComponent(toText(options.group));
     if (activeFake) return void activeFake.record({ method: "emit", name: type, payload: data, ...options });
-    await this.#request("/", JSON.stringify(data), after(timeoutMs), { headers, isIdempotent: options.key != null });
+    await this.#api.request("POST", "/", encode(data), after(timeoutMs), { headers, isIdempotent: options.key != null });
   }
 
   /** Waits for a job or workflow and returns its result. Throws `HearthError` if it did not succeed. */
   async result(execution, { timeoutMs = LONG_MS } = {}) {
     if (activeFake) return activeFake.result(execution);
-    const path = `${this.#executions()}/${encodeURIComponent(execution)}`;
-    const failure = (what, code) => new HearthError(`execution ${execution} ${what}`, code, { mayHaveRun: true });
-    for await (const deadline of polls(timeoutMs)) {
-      const { status, error, result } = await this.#request(path, undefined, deadline, { isIdempotent: true });
-      if (!FINAL_STATUSES.includes(status)) continue;
-      if (status !== "succeeded")
-        throw failure(`has status ${status}: ${error?.message ?? "no reason was recorded"}`, error?.code ?? status);
-      if (!result || result.truncated) throw failure("succeeded, but its full result is not stored", "result_incomplete");
-      return decode(result, "value");
+    const deadline = after(timeoutMs);
+    for await (const requestDeadline of polls(timeoutMs)) {
+      const path = `${this.#api.execution(execution)}?wait=${toDuration(remaining(deadline))}`;
+      const found = await this.#api.request("GET", path, undefined, requestDeadline, { isIdempotent: true, isPersistent: true });
+      if (FINAL_STATUSES.includes(found.status)) return this.#api.readResult(execution, found, deadline);
     }
-    throw failure(`has not finished after ${timeoutMs} ms`, "timeout");
+    throw new HearthError(`execution ${execution} has not finished after ${timeoutMs} ms`, "timeout", { mayHaveRun: true });
+  }
+
+  /** Returns the status and the progress of a job or workflow, without waiting for it. */
+  async status(execution, { timeoutMs = SHORT_MS } = {}) {
+    if (activeFake) return activeFake.status(execution);
+    return toStatus(await this.#api.request("GET", this.#api.execution(execution), undefined, after(timeoutMs), { isIdempotent: true }));
+  }
+
+  /** Cancels a job or workflow, and returns its status. A job stays `running` until its handler has stopped. */
+  async cancel(execution, { timeoutMs = SHORT_MS } = {}) {
+    if (activeFake) return activeFake.cancel(execution);
+    return toStatus(await this.#api.request("DELETE", this.#api.execution(execution), undefined, after(timeoutMs), { isIdempotent: true }));
   }
 
   /** Completes the callback `name` of the workflow that was started with `key`. A result that is not a string becomes JSON text. */
   async completeCallback(workflow, key, name, result = null, options = {}) {
     if (activeFake) return void activeFake.record({ method: "completeCallback", name: workflow, payload: result, key, callback: name });
-    const body = result === null ? "" : typeof result === "string" ? result : JSON.stringify(result);
+    const body = result === null ? "" : typeof result === "string" ? result : encode(result);
     const { path, deadline } = await this.#findCallback(workflow, key, name, options);
-    await this.#request(`${path}/succeed`, body, deadline, { isIdempotent: true });
+    await this.#api.request("POST", `${path}/succeed`, body, deadline, { isIdempotent: true });
   }
 
   /** Like `completeCallback`, but the workflow receives an error. */
   async failCallback(workflow, key, name, message, options = {}) {
     if (activeFake) return void activeFake.record({ method: "failCallback", name: workflow, payload: message, key, callback: name });
     const { path, deadline } = await this.#findCallback(workflow, key, name, options);
-    await this.#request(`${path}/fail`, JSON.stringify({ ErrorMessage: message }), deadline, { isIdempotent: true });
+    await this.#api.request("POST", `${path}/fail`, JSON.stringify({ ErrorMessage: message }), deadline, { isIdempotent: true });
   }
 
   /** Returns the path of a callback. Waits if the workflow has not created it yet. */
   async #findCallback(workflow, key, name, { timeoutMs = SHORT_MS }) {
-    const base = this.#executions();
-    const query = `${base}?function=${encodeURIComponent(workflow.replace(/:.*/, ""))}&name=${workflowName(key)}&`;
+    const base = this.#api.executions();
+    const query = `${base}?function=${encodeURIComponent(workflow.replace(/:.*/, ""))}&name=${workflowName(checkKey(key))}&`;
     const subject = `workflow ${workflow} with key ${inspect(key)}`;
     for await (const deadline of polls(timeoutMs)) {
       const [execution] = await this.#list(query, "executions", deadline);
@@ -218,18 +256,85 @@ export class Client {
   async #list(path, name, deadline) {
     const items = [];
     for (let cursor = ""; ;) {
-      const page = await this.#request(`${path}limit=1000${cursor}`, undefined, deadline, { isIdempotent: true });
+      const page = await this.#api.request("GET", `${path}limit=1000${cursor}`, undefined, deadline, { isIdempotent: true });
       items.push(...page[name]);
       if (page.next == null) return items;
       cursor = `&after=${page.next}`;
+    }
+  }
+}
+
+/** Finds a node, and sends requests to its API. */
+class Api {
+  #options;
+  #urlIndex = 0;
+
+  constructor(options) {
+    this.#options = options;
+  }
+
+  executions() {
+    const { space } = this.#settings();
+    if (!space) throw new HearthError("HEARTH_SPACE is not set: upgrade the node, or add it to the function's env", "not_configured");
+    return `/v1/spaces/${encodeURIComponent(space)}/executions`;
+  }
+
+  execution(id) {
+    return `${this.executions()}/${encodeURIComponent(id)}`;
+  }
+
+  /** Returns the result in the record of a finished execution, or downloads it if it is large. */
+  async readResult(execution, { status, error, result }, deadline) {
+    const failure = (what, code) => new HearthError(`execution ${execution} ${what}`, code, { mayHaveRun: true });
+    if (status !== "succeeded") throw failure(`has status ${status}: ${error?.message ?? "no reason was recorded"}`, error?.code ?? status);
+    if (result && !result.truncated) return decode(result, "value");
+    if (!result?.url) throw failure("succeeded, but its full result is not stored", "result_incomplete");
+    const options = { isIdempotent: true, isPersistent: true, isDownload: true };
+    const body = await this.request("GET", `${this.execution(execution)}/result`, undefined, Math.max(deadline, after(SHORT_MS)), options);
+    if (result.encoding === "base64") return body;
+    return isJson(result.contentType ?? "") ? parseExact(body.toString()) : body.toString();
+  }
+
+  /** Sends a request, and retries it while that is safe. */
+  async request(method, path, body, deadline, options) {
+    const { url, eventsUrl, token, space } = this.#settings();
+    const [selected, variable] = path === "/" ? [eventsUrl, "HEARTH_EVENTS_API"] : [url, "HEARTH_FUNCTIONS_API"];
+    const urls = typeof selected === "string" ? [selected] : (selected ?? []);
+    if (!urls[0]) {
+      throw new HearthError(`no node is configured: outside a function, set ${variable}; in tests, use fake()`, "not_configured");
+    }
+    const headers = { ...traceHeaders.getStore(), ...options.headers };
+    if (token) headers["authorization"] = `Bearer ${token}`;
+    if (space && !path.startsWith("/v1/")) headers["space"] = space;
+    let mayHaveRun = false;
+    for (let attempt = 1; ; attempt++) {
+      const urlIndex = this.#urlIndex;
+      // A machine that has lost power closes no connections.
+      const attemptDeadline = options.isPersistent ? Math.min(deadline, after(SHORT_MS)) : deadline;
+      try {
+        const reply = await Pool.of(urls[urlIndex % urls.length]).send(method, path, headers, body, attemptDeadline);
+        return options.isDownload && reply.status === 200 ? reply.body : parseReply(reply, options);
+      } catch (error) {
+        if (!(error instanceof HearthError)) throw error;
+        const isSafe = options.isIdempotent || !error.mayHaveRun;
+        // A later rejection does not undo an earlier attempt.
+        mayHaveRun = error.mayHaveRun = method !== "GET" && (mayHaveRun || error.mayHaveRun);
+        const pause = Math.max(error.retryAfterMs, 100 * 2 ** Math.min(attempt, ATTEMPTS)) * (1 + Math.random() / 4);
+        const isTemporary = [undefined, 429, 503, ...(options.isIdempotent ? [502, 504] : [])].includes(error.status);
+        if (isTemporary) this.#urlIndex = urlIndex + 1;
+        if (!isSafe || !isTemporary || (attempt === ATTEMPTS && !options.isPersistent) || after(pause) >= deadline) throw error;
+        if (attempt === ATTEMPTS) console.warn(`hearth: ${error.message}; retrying until the timeout`);
+        await sleep(pause);
+      }
     }
   }
 
   #settings() {
     const { url, eventsUrl, token, space } = this.#options;
     if (url) return { url, eventsUrl, token, space: space || "default" };
-    const { HEARTH_URL, HEARTH_TOKEN, HEARTH_SPACE, HEARTH_FUNCTIONS_API, HEARTH_EVENTS_API, HEARTH_TOKEN_FILE } = process.env;
+    const { HEARTH_URL, HEARTH_TOKEN, HEARTH_SPACE } = process.env;
     if (HEARTH_URL) return { url: HEARTH_URL, eventsUrl: HEARTH_URL, token: token || HEARTH_TOKEN, space: space || HEARTH_SPACE };
+    const { HEARTH_FUNCTIONS_API, HEARTH_EVENTS_API, HEARTH_TOKEN_FILE } = process.env;
     return {
       url: HEARTH_FUNCTIONS_API,
       eventsUrl: eventsUrl || HEARTH_EVENTS_API,
@@ -237,45 +342,17 @@ export class Client {
       space: space || HEARTH_SPACE || "default",
     };
   }
-
-  #executions() {
-    const { space } = this.#settings();
-    if (!space) throw new HearthError("HEARTH_SPACE is not set: upgrade the node, or add it to the function's env", "not_configured");
-    return `/v1/spaces/${encodeURIComponent(space)}/executions`;
-  }
-
-  /** Sends a POST, or a GET if there is no body, and retries it while that is safe. */
-  async #request(path, body, deadline, options) {
-    const { url: functionsUrl, eventsUrl, token, space } = this.#settings();
-    const [url, variable] = path === "/" ? [eventsUrl, "HEARTH_EVENTS_API"] : [functionsUrl, "HEARTH_FUNCTIONS_API"];
-    if (!url) throw new HearthError(`no node is configured: outside a function, set ${variable}; in tests, use fake()`, "not_configured");
-    const headers = { "content-type": "application/json", ...traceHeaders.getStore(), ...options.headers };
-    if (token) headers["authorization"] = `Bearer ${token}`;
-    if (space && !path.startsWith("/v1/")) headers["space"] = space;
-    let mayHaveRun = false;
-    for (let attempt = 1; ; attempt++) {
-      try {
-        return parseReply(await send(new URL(url.replace(/\/+$/, "") + path), headers, body, deadline), options);
-      } catch (error) {
-        if (!(error instanceof HearthError)) throw error;
-        const isSafe = options.isIdempotent || !error.mayHaveRun;
-        // A later rejection does not undo an earlier attempt.
-        mayHaveRun = error.mayHaveRun = body !== undefined && (mayHaveRun || error.mayHaveRun);
-        const pause = Math.max(error.retryAfterMs, 100 * 2 ** attempt) * (1 + Math.random() / 4);
-        const isTemporary = [undefined, 429, 503, ...(options.isIdempotent ? [502, 504] : [])].includes(error.status);
-        if (!isSafe || !isTemporary || attempt === ATTEMPTS || after(pause) >= deadline) throw error;
-        await sleep(pause);
-      }
-    }
-  }
 }
 
 const client = new Client();
 export const invoke = client.invoke.bind(client);
 export const enqueue = client.enqueue.bind(client);
 export const enqueueMany = client.enqueueMany.bind(client);
+export const map = client.map.bind(client);
 export const emit = client.emit.bind(client);
 export const result = client.result.bind(client);
+export const status = client.status.bind(client);
+export const cancel = client.cancel.bind(client);
 export const completeCallback = client.completeCallback.bind(client);
 export const failCallback = client.failCallback.bind(client);
 
@@ -291,28 +368,244 @@ export function trace(headers, action) {
   return traceHeaders.run(found, action);
 }
 
-/** Sends one request. It opens a new connection, because a failure on a reused one would not show whether the request arrived. */
-async function send(url, headers, body, deadline) {
-  const timeoutMs = Math.ceil(deadline - performance.now());
-  if (!(timeoutMs > 0)) throw new HearthError("the timeout expired before the request was sent", "timeout");
-  const signal = AbortSignal.timeout(Math.min(timeoutMs, TIMER_MS_MAX));
-  const isTls = url.protocol === "https:";
-  const request = (isTls ? https : http).request(url, { method: body === undefined ? "GET" : "POST", headers, agent: false, signal });
-  let isConnected = false;
-  request.on("socket", (socket) => socket.once(isTls ? "secureConnect" : "connect", () => (isConnected = true)));
-  try {
-    const response = await new Promise((resolve, reject) => request.on("response", resolve).on("error", reject).end(body));
-    return { status: response.statusCode, headers: response.headers, text: (await buffer(response)).toString() };
-  } catch (error) {
-    if (!isConnected) throw new HearthError(`cannot connect to ${url.host}: ${error}`, "unreachable");
-    throw new HearthError(`no response from ${url.host}: ${error}`, signal.aborted ? "timeout" : "interrupted", { mayHaveRun: true });
+async function* numberJobs(payloads, prefix) {
+  let index = 0;
+  for await (const payload of payloads) yield { payload, key: `${prefix}-${index++}` };
+}
+
+/** The state of one call of `map`: the jobs that were read from the input, and whose results were not yielded yet. */
+class MapWindow {
+  #api;
+  #name;
+  #inFlight;
+  #timeoutMs;
+  #window = [];
+  #input;
+  #inputFailure;
+  #windowBytes = 0;
+  #unsent = [];
+  #batchBytes = MAP_BATCH_BYTES;
+  #resendAt = 0;
+
+  constructor(api, name, jobs, inFlight, timeoutMs) {
+    this.#api = api;
+    this.#name = name;
+    this.#input = jobs;
+    this.#inFlight = inFlight;
+    this.#timeoutMs = timeoutMs;
+  }
+
+  /** Yields each job's result or error. If the input fails, the earlier jobs are yielded before its error is thrown. */
+  async *outcomes() {
+    while (await this.#waitForFirst()) {
+      const { execution, outcome, size } = this.#window.shift();
+      this.#windowBytes -= size;
+      yield outcome instanceof HearthError ? outcome : this.#api.readResult(execution, outcome, after(this.#timeoutMs)).catch(asOutcome);
+    }
+    if (this.#inputFailure) throw this.#inputFailure.error;
+  }
+
+  async #waitForFirst() {
+    const started = performance.now();
+    while (true) {
+      // Results that are ready go first, unless the cluster could run out of work while the caller handles them.
+      if (this.#window.length <= this.#inFlight / 2 || !this.#window[0].outcome) {
+        await this.#readInput();
+        await this.#send();
+      }
+      const [first] = this.#window;
+      if (!first) return false;
+      const deadline = Math.max(started, first.readAt) + this.#timeoutMs;
+      if (!first.outcome) await this.#collect(deadline);
+      if (first.outcome) return true;
+      if (!remaining(deadline)) {
+        const subject = first.execution ? `execution ${first.execution} has not finished` : "the next job was not accepted";
+        throw new HearthError(`${subject} after ${this.#timeoutMs} ms`, "timeout");
+      }
+    }
+  }
+
+  #hasCapacity() {
+    return this.#input !== undefined && this.#window.length < this.#inFlight && this.#windowBytes < MAP_BYTES_MAX;
+  }
+
+  /** Reads one batch. If the input is slow, the batch is smaller, so that its first jobs start soon. */
+  async #readInput() {
+    if (this.#unsent.length > 0) return;
+    const flushAt = after(100);
+    const bytesMax = this.#windowBytes + this.#batchBytes;
+    while (this.#hasCapacity()) {
+      const item = await this.#nextItem();
+      if (!item) return;
+      const job = { item, size: Buffer.byteLength(item), readAt: performance.now() };
+      this.#window.push(job);
+      this.#windowBytes += job.size;
+      this.#unsent.push(job);
+      if (this.#unsent.length === BATCH_LEN_MAX || this.#windowBytes >= bytesMax || job.readAt >= flushAt) return;
+    }
+  }
+
+  async #nextItem() {
+    try {
+      const { done, value } = await this.#input.next();
+      if (!done) return encode(toItem(value));
+    } catch (error) {
+      this.#inputFailure = { error };
+    }
+    this.#input = undefined;
+    return undefined;
+  }
+
+  /** Queues one batch. Jobs that are rejected temporarily, as by a full queue, are sent again later. */
+  async #send() {
+    if (this.#unsent.length === 0 || remaining(this.#resendAt)) return;
+    let bytes = 0;
+    const batch = this.#unsent.filter((job, index) => (bytes += job.size) <= this.#batchBytes || index === 0);
+    const body = `{"function_name":${encode(this.#name)},"items":[${batch.map((job) => job.item).join(",")}]}`;
+    const reply = await this.#post("/invoke/batch", body, after(this.#timeoutMs)).catch(asOutcome);
+    if (reply instanceof HearthError) {
+      if (reply.status !== 413) throw reply;
+      if (batch.length > 1) this.#batchBytes = batch.reduce((sum, job) => sum + job.size, 0) / 2;
+      else this.#unsent.shift().outcome = reply;
+      return;
+    }
+    for (const [index, job] of batch.entries()) {
+      const outcome = toExecutionId(reply.results[index]);
+      if (!(outcome instanceof HearthError)) {
+        job.execution = outcome;
+      } else if ([429, 502, 503, 504].includes(outcome.status ?? 0)) {
+        if (!this.#resendAt) console.warn(`hearth: ${outcome.message}; retrying until the timeout`);
+        this.#resendAt = after(Math.max(outcome.retryAfterMs, 500));
+        continue;
+      } else {
+        job.outcome = outcome;
+      }
+      job.item = "";
+    }
+    this.#unsent = this.#unsent.filter((job) => job.item);
+  }
+
+  /** Reads the records of finished jobs. It waits for one until more jobs can be sent. */
+  async #collect(deadline) {
+    const waitMs = remaining(this.#unsent.length > 0 ? Math.min(deadline, this.#resendAt) : this.#hasCapacity() ? 0 : deadline);
+    // A node that is shutting down responds without waiting.
+    const repeatAt = after(Math.min(waitMs, 250));
+    const unread = this.#window.filter((job) => job.execution && !job.outcome).slice(0, BATCH_LEN_MAX);
+    if (unread.length > 0) {
+      const body = encode({ ids: unread.map((job) => job.execution), wait: toDuration(waitMs) });
+      const { finished, missing } = await this.#post(`${this.#api.executions()}/results`, body, deadline);
+      const outcomes = new Map(finished.map((found) => [found.id, found]));
+      for (const id of missing) {
+        outcomes.set(id, new HearthError(`the record of execution ${id} was removed`, "not_found", { status: 404, mayHaveRun: true }));
+      }
+      for (const job of unread) job.outcome = outcomes.get(job.execution);
+      if (outcomes.size > 0) return;
+    }
+    if (remaining(repeatAt)) await sleep(remaining(repeatAt));
+  }
+
+  #post(path, body, deadline) {
+    return this.#api.request("POST", path, body, Math.max(deadline, after(0)) + 1000, { isIdempotent: true, isPersistent: true });
   }
 }
 
-function parseReply({ status, headers, text }, options) {
+function asOutcome(error) {
+  if (error instanceof HearthError) return error;
+  throw error;
+}
+
+/** Keeps the connections to one URL. */
+class Pool {
+  static #all = new Map();
+  #url;
+  #hostname;
+  #prefix;
+  #protocol;
+  #agent;
+
+  static of(url) {
+    if (!Pool.#all.has(url)) Pool.#all.set(url, new Pool(url));
+    return Pool.#all.get(url);
+  }
+
+  constructor(url) {
+    this.#url = new URL(url);
+    if (!/^https?:$/.test(this.#url.protocol)) throw new TypeError(`the node's URL is ${inspect(url)}, expected http:// or https://`);
+    this.#hostname = this.#url.hostname.replace(/[[\]]/g, "");
+    this.#prefix = this.#url.pathname.replace(/\/+$/, "");
+    this.#protocol = this.#url.protocol === "https:" ? https : http;
+    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: IDLE_TIMEOUT_MS });
+  }
+
+  /** Sends a request once. If a connection fails after that, nobody can tell whether the request arrived. */
+  send(method, path, headers, body, deadline) {
+    // Events and a plain timer take much less CPU time than stream consumers and an AbortSignal.
+    return new Promise((resolve, reject) => {
+      const timeoutMs = remaining(deadline);
+      if (!timeoutMs) throw new HearthError("the timeout expired before the request was sent", "timeout");
+      const { host, port } = this.#url;
+      const request = this.#protocol.request({
+        hostname: this.#hostname,
+        port,
+        path: this.#prefix + path,
+        method,
+        headers,
+        agent: this.#agent,
+      });
+      if (body !== undefined) request.setHeader("content-type", "application/json");
+      let state = "connecting";
+      let connectTimer;
+      const settle = () => {
+        state = "settled";
+        clearTimeout(timer);
+        clearTimeout(connectTimer);
+      };
+      const fail = (cause, code = "interrupted") => {
+        if (state === "settled") return;
+        const isSent = state === "sent";
+        settle();
+        request.destroy();
+        // The other connections have probably failed too, and would use up the remaining attempts.
+        this.#closeIdle();
+        if (isSent) reject(new HearthError(`no response from ${host}: ${cause}`, code, { mayHaveRun: true }));
+        else if (request.reusedSocket) resolve(this.send(method, path, headers, body, deadline));
+        else reject(new HearthError(`cannot connect to ${host}: ${cause}`, "unreachable"));
+      };
+      const write = () => {
+        if (state !== "connecting") return;
+        if (!request.socket?.writable || request.socket.readableEnded) return fail("the connection was closed");
+        state = "sent";
+        clearTimeout(connectTimer);
+        request.end(body);
+      };
+      const timer = setTimeout(fail, Math.min(timeoutMs, TIMER_MS_MAX), "the timeout expired", "timeout");
+      request.on("error", fail).on("socket", (socket) => {
+        // If the event loop was busy, it has not noticed that the server closed the connection. It polls between two turns.
+        if (request.reusedSocket) return void nextTurn().then(nextTurn).then(write);
+        connectTimer = setTimeout(fail, CONNECT_TIMEOUT_MS, "the timeout expired");
+        socket.once(this.#protocol === https ? "secureConnect" : "connect", write);
+      });
+      request.on("response", (response) => {
+        const chunks = [];
+        response.on("error", fail).on("data", (chunk) => chunks.push(chunk));
+        response.on("end", () => {
+          settle();
+          resolve({ status: response.statusCode, headers: response.headers, body: Buffer.concat(chunks) });
+        });
+      });
+    });
+  }
+
+  #closeIdle() {
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
+  }
+}
+
+function parseReply({ status, headers, body }, options) {
+  const text = body.toString();
   if (headers["x-hearth-warning"]) console.warn(`hearth: ${headers["x-hearth-warning"]}`);
   const reply = parseJson(text);
-  // Only events and callbacks are confirmed without a body.
+  // Only events, callbacks and progress are confirmed without a body.
   if (status < 300 && (text ? reply && typeof reply === "object" : status === 204 || options.headers?.["event"])) return reply;
   const reason = String(headers["x-hearth-error"] ?? "");
   const code = reason.split(";")[0] || "unexpected_response";
@@ -328,19 +621,55 @@ function parseReply({ status, headers, text }, options) {
 
 function parseJson(text) {
   try {
-    return JSON.parse(text);
+    return parseExact(text);
   } catch {
     return null;
   }
+}
+
+/** Parses JSON. An integer that a number cannot hold exactly becomes a bigint. */
+function parseExact(text) {
+  // A reviver is several times slower, so it runs only if such an integer can be in the text.
+  if (!/(?:^|[\s:,[])-?\d{16}/.test(text)) return JSON.parse(text);
+  return JSON.parse(text, (_key, value, context) => {
+    const isRounded = typeof value === "number" && !Number.isSafeInteger(value) && /^-?\d+$/.test(context?.source ?? "");
+    return isRounded ? BigInt(context.source) : value;
+  });
+}
+
+/** Encodes a value as JSON, and a bigint as an integer. */
+function encode(value) {
+  try {
+    return JSON.stringify(value) ?? "null";
+  } catch {
+    // A replacer is slower too. Other errors than the one for a bigint occur again.
+    return JSON.stringify(value, (_key, item) => (typeof item === "bigint" ? JSON.rawJSON(`${item}`) : item));
+  }
+}
+
+function isJson(contentType) {
+  return /^[^;]*[/+]json\s*(;|$)/i.test(contentType);
 }
 
 function decode(reply, name) {
   return reply.encoding === "base64" ? Buffer.from(reply[name], "base64") : (reply[name] ?? null);
 }
 
+/** Converts an integer ID to a string, unless it may have been rounded. */
+function toText(value) {
+  if (typeof value === "string") return value;
+  if (typeof value === "bigint" || Number.isSafeInteger(value)) return `${value}`;
+  throw new TypeError(`a key or group is ${inspect(value)}, expected a string, a safe integer or a bigint`);
+}
+
 function checkKey(key) {
-  if (typeof key === "string" && /^[ -~]{1,255}$/.test(key)) return key;
-  throw new TypeError(`the key is ${inspect(key)}, expected a string of 1 to 255 printable ASCII characters`);
+  const text = toText(key);
+  if (/^[ -~]{1,255}$/.test(text)) return text;
+  throw new TypeError(`the key is ${inspect(key)}, expected 1 to 255 printable ASCII characters`);
+}
+
+function toStatus({ status, attemptsMade = 0, progress = null, error }) {
+  return { status, isFinished: FINAL_STATUSES.includes(status), attempts: attemptsMade, progress, error: error?.message ?? null };
 }
 
 function toItem(job) {
@@ -351,7 +680,7 @@ function toItem(job) {
   return {
     payload,
     idempotency_key: key == null ? undefined : checkKey(key),
-    group: group ?? undefined,
+    group: group == null ? undefined : toText(group),
     delay_seconds: delayMs == null ? undefined : delayMs / 1000,
   };
 }
@@ -367,7 +696,7 @@ function toExecutionId({ execution, status, error }) {
 
 /** Derives a workflow's name from its idempotency key, as the node does. */
 function workflowName(key) {
-  if (/^[\w-]{1,64}$/.test(checkKey(key))) return key;
+  if (/^[\w-]{1,64}$/.test(key)) return key;
   const length = Buffer.alloc(8);
   length.writeBigUInt64BE(BigInt(key.length));
   return `key-${createHash("sha256").update(length).update(key).digest("hex").slice(0, 32)}`;
@@ -377,14 +706,22 @@ function after(ms) {
   return performance.now() + ms;
 }
 
-/** Yields the deadline for each poll's requests, with pauses of up to a second. The last poll gets a second too. */
+function remaining(deadline) {
+  return Math.max(deadline - performance.now(), 0) || 0;
+}
+
+function toDuration(waitMs) {
+  return `${Math.ceil(Math.min(waitMs, WAIT_MS_MAX))}ms`;
+}
+
+/** Yields the deadline for each poll's requests. Polls start up to a second apart, so one that waited needs no pause after it. */
 async function* polls(timeoutMs) {
   const deadline = after(timeoutMs);
-  for (let pause = 50; ; pause = Math.min(pause * 1.5, 1000)) {
-    yield Math.max(deadline, after(1000));
-    const remaining = deadline - performance.now();
-    if (!(remaining > 0)) return;
-    await sleep(Math.min(pause, remaining));
+  for (let intervalMs = 50; ; intervalMs = Math.min(intervalMs * 1.5, 1000)) {
+    const nextAt = after(intervalMs);
+    yield Math.max(deadline, after(0)) + 1000;
+    if (!remaining(deadline)) return;
+    await sleep(remaining(Math.min(nextAt, deadline)));
   }
 }
 
@@ -394,7 +731,7 @@ async function* polls(timeoutMs) {
  */
 export function durableOptions() {
   const endpoint = process.env["AWS_ENDPOINT_URL_LAMBDA"] ?? "";
-  return INSTANCE_ENDPOINT.test(endpoint) ? { durableExecutionClient: new DurableClient(new URL(endpoint)) } : {};
+  return INSTANCE_ENDPOINT.test(endpoint) ? { durableExecutionClient: new DurableClient(endpoint) } : {};
 }
 
 /** The SDK recognises its `DurableExecutionClientError` by these fields. `scope` says what fails: this invocation, or the workflow. */
@@ -410,11 +747,10 @@ class DurableClientError extends HearthError {
 
 /** Implements the SDK's `DurableExecutionClient`. */
 class DurableClient {
-  #endpoint;
-  #agent = new http.Agent({ keepAlive: true });
+  #pool;
 
   constructor(endpoint) {
-    this.#endpoint = endpoint;
+    this.#pool = Pool.of(endpoint);
   }
 
   async checkpoint({ DurableExecutionArn, ...fields }) {
@@ -439,7 +775,7 @@ class DurableClient {
 
   /** Sends a POST, or a GET if there is no body. Both are idempotent, so every temporary failure is retried. */
   async #request(arn, operation, body) {
-    const path = `${this.#endpoint.pathname}/2025-12-01/durable-executions/${encodeURIComponent(arn ?? "")}/${operation}`;
+    const path = `/2025-12-01/durable-executions/${encodeURIComponent(arn ?? "")}/${operation}`;
     const deadline = after(SHORT_MS);
     for (let attempt = 1; ; attempt++) {
       try {
@@ -454,39 +790,15 @@ class DurableClient {
   }
 
   #send(path, body, deadline) {
-    const { host, hostname, port } = this.#endpoint;
-    const method = body === undefined ? "GET" : "POST";
-    const headers = { "content-type": "application/json" };
-    // Events and a plain timer take much less CPU time than stream consumers and an AbortSignal.
-    return new Promise((resolve, reject) => {
-      const request = http.request({ hostname: hostname.replace(/[[\]]/g, ""), port, path, method, headers, agent: this.#agent });
-      let isSettled = false;
-      const fail = (cause, code = "interrupted") => {
-        if (isSettled) return;
-        isSettled = true;
-        clearTimeout(timer);
-        request.destroy();
-        // The node may have closed all idle connections while the instance was frozen, so these do not count as attempts.
-        if (request.reusedSocket && code !== "timeout") resolve(this.#send(path, body, deadline));
-        else reject(new DurableClientError(`no response from ${host}: ${cause}`, code, { mayHaveRun: true }));
-      };
-      const timer = setTimeout(fail, Math.max(1, deadline - performance.now()), "the timeout expired", "timeout");
-      request.on("error", fail).on("response", (response) => {
-        let text = "";
-        response.setEncoding("utf8").on("error", fail);
-        response.on("data", (chunk) => (text += chunk));
-        response.on("end", () => {
-          isSettled = true;
-          clearTimeout(timer);
-          resolve({ status: response.statusCode, headers: response.headers, text });
-        });
-      });
-      request.end(body);
+    return this.#pool.send(body === undefined ? "GET" : "POST", path, {}, body, deadline).catch((error) => {
+      const { message, code, mayHaveRun } = asOutcome(error);
+      throw new DurableClientError(message, code, { mayHaveRun });
     });
   }
 }
 
-function parseDurableReply({ status, headers, text }) {
+function parseDurableReply({ status, headers, body }) {
+  const text = body.toString();
   const reply = parseJson(text);
   if (status === 200 && reply && typeof reply === "object") return convertTimestamps(reply);
   const code = String(headers["x-amzn-errortype"] ?? "unexpected_response");
@@ -507,6 +819,7 @@ function convertTimestamps(object) {
 class Fake {
   calls = [];
   #functions = new Map();
+  #cancelled = new Set();
   #results;
 
   constructor(results) {
@@ -516,7 +829,7 @@ class Fake {
   record(call) {
     const outcome = this.#results.get(call.name) ?? null;
     if (outcome instanceof Error) throw outcome;
-    this.calls.push(JSON.parse(JSON.stringify(call)));
+    this.calls.push(parseExact(encode(call)));
     return outcome;
   }
 
@@ -527,10 +840,31 @@ class Fake {
     return execution;
   }
 
+  async *map(name, jobs) {
+    for await (const job of jobs) yield Promise.try(() => this.result(this.enqueue(name, job))).catch(asOutcome);
+  }
+
   result(execution) {
+    const name = this.#function(execution);
+    if (!this.#cancelled.has(execution)) return this.#results.get(name) ?? null;
+    throw new HearthError(`execution ${execution} has status cancelled`, "cancelled", { mayHaveRun: true });
+  }
+
+  status(execution) {
+    this.#function(execution);
+    return toStatus({ status: this.#cancelled.has(execution) ? "cancelled" : "succeeded", attemptsMade: 1 });
+  }
+
+  cancel(execution) {
+    this.record({ method: "cancel", name: this.#function(execution), payload: execution });
+    this.#cancelled.add(execution);
+    return this.status(execution);
+  }
+
+  #function(execution) {
     const name = this.#functions.get(execution);
     if (name === undefined) throw new HearthError(`there is no execution ${execution}`, "not_found", { status: 404 });
-    return this.#results.get(name) ?? null;
+    return name;
   }
 }
 
@@ -553,16 +887,29 @@ export async function fake(action, results = {}) {
 
 /** Creates the context for a test of a handler. */
 export function createContext(fields = {}) {
-  return { id: "", headers: {}, ...fields };
+  return newContext(fields);
+}
+
+function newContext(fields, writer) {
+  const progress = (value) => {
+    const body = encode(value);
+    const bytes = Buffer.byteLength(body);
+    if (bytes > PROGRESS_BYTES_MAX) throw new RangeError(`the progress has ${bytes} bytes of JSON, expected at most ${PROGRESS_BYTES_MAX}`);
+    context.lastProgress = value;
+    writer?.update(body);
+  };
+  const context = { id: "", headers: {}, progress, ...fields, signal: fields.signal ?? new AbortController().signal };
+  return context;
 }
 
 /** Serves a handler, or the one that has this function's name. After SIGTERM, it resolves once running handlers have finished. */
 export async function serve(handlers) {
-  const handler = typeof handlers === "function" ? handlers : select(handlers);
+  const runner = new Runner(typeof handlers === "function" ? handlers : select(handlers));
+  for (const stream of [process.stdout, process.stderr]) MarkedStream.install(stream);
   const running = new Set();
   // With a keep-alive timeout, the server could close an idle connection just as the next invocation arrives.
   const server = http.createServer({ keepAliveTimeout: 0 }, (request, response) => {
-    const responding = respond(handler, request).then(({ status, body, headers }) => {
+    const responding = runner.respond(request, response).then(({ status, body, headers }) => {
       if (!server.listening) response.setHeader("connection", "close");
       response.writeHead(status, { "content-type": "application/json", "content-length": Buffer.byteLength(body), ...headers }).end(body);
       running.delete(responding);
@@ -594,24 +941,188 @@ function select(handlers) {
   throw new Error(`HEARTH_FUNCTION is ${inspect(name)}, expected the name of a handler: ${[...byName.keys()].join(", ")}`);
 }
 
-async function respond(handler, request) {
-  // Other methods are health checks.
-  if (request.method !== "POST") return { status: request.method === "GET" ? 200 : 501, body: "{}" };
-  try {
-    const payload = parsePayload(request.headers, await buffer(request));
-    const value = await trace(request.headers, () => handler(payload, toContext(request.headers)));
-    try {
-      return { status: 200, body: JSON.stringify(value) ?? "null" };
-    } catch (error) {
-      // Another attempt would repeat the handler's side effects, and fail in the same way.
-      throw new PermanentError(`the handler's result is not JSON: ${error}`);
+/** Runs the handler for each call, and stops a run when the node asks for it. */
+class Runner {
+  #handler;
+  #stoppable = new Map();
+  #marksOutput = false;
+
+  constructor(handler) {
+    this.#handler = handler;
+  }
+
+  async respond(request, response) {
+    // Other methods are health checks.
+    if (request.method !== "POST") return { status: request.method === "GET" ? 200 : 501, body: "{}" };
+    const { "x-hearth-stop-token": token, "x-hearth-stop-reason": reason, "x-hearth-invocation": invocation } = request.headers;
+    if (reason) {
+      const name = reason === "timeout" ? "TimeoutError" : "AbortError";
+      this.#stoppable.get(`${token}`)?.abort(new DOMException(`the node stopped this run: ${reason}`, name));
+      return { status: 204, body: "" };
     }
+    const controller = new AbortController();
+    if (token) {
+      // Older nodes would not remove the marks. A node that sends a stop token does.
+      this.#marksOutput = true;
+      this.#stoppable.set(`${token}`, controller);
+      // This tells the node that it can stop the run with a request, instead of replacing the instance.
+      response.writeInformation(102, { "x-hearth-stoppable": "true" });
+    }
+    const output = this.#marksOutput && invocation ? new Output(`${invocation}`) : undefined;
+    try {
+      return await currentOutput.run(output, () => this.#run(request, controller.signal));
+    } finally {
+      this.#stoppable.delete(`${token}`);
+      output?.close();
+    }
+  }
+
+  async #run(request, signal) {
+    let writer;
+    try {
+      const fields = toContextFields(request.headers);
+      // Only jobs have a place for progress.
+      if (fields.attempt) writer = new ProgressWriter(fields.id, fields.attempt);
+      const payload = parsePayload(request.headers, await buffer(request));
+      return encodeResult(await trace(request.headers, () => this.#handler(payload, newContext({ ...fields, signal }, writer))));
+    } catch (error) {
+      const body = JSON.stringify({ error: error instanceof Error ? `${error.name}: ${error.message}` : inspect(error) });
+      if (signal.aborted && (error === signal.reason || error?.cause === signal.reason)) return { status: 499, body };
+      const delayMs = error?.[DELAY_MS];
+      if (delayMs !== undefined) return { status: 503, body, headers: { "retry-after": Math.max(0, Math.ceil(delayMs / 1000)) } };
+      console.error(error);
+      return { status: error?.[PERMANENT] ? 422 : 500, body };
+    } finally {
+      await writer?.close();
+    }
+  }
+}
+
+/** Stores the newest progress of a job in the background, at most once a second. */
+class ProgressWriter {
+  #execution;
+  #attempt;
+  #unsent;
+  #writing;
+  #endPause;
+  #isClosed = false;
+
+  constructor(execution, attempt) {
+    this.#execution = execution;
+    this.#attempt = attempt;
+  }
+
+  update(body) {
+    if (this.#isClosed) return;
+    this.#unsent = body;
+    this.#writing ??= this.#write();
+  }
+
+  /** Stores the last value without a pause, so that the next attempt receives it. */
+  async close() {
+    this.#isClosed = true;
+    this.#endPause?.();
+    await this.#writing;
+  }
+
+  async #write() {
+    while (this.#unsent !== undefined) {
+      const body = this.#unsent;
+      const isLast = this.#isClosed;
+      this.#unsent = undefined;
+      if (!(await this.#store(body)) && !isLast) this.#unsent ??= body;
+      if (this.#isClosed) continue;
+      const { promise, resolve } = Promise.withResolvers();
+      const timer = setTimeout(resolve, 1000);
+      this.#endPause = resolve;
+      await promise;
+      clearTimeout(timer);
+    }
+    this.#writing = undefined;
+  }
+
+  /** Returns false after a temporary failure. The timeout is short, because a handler that was stopped has 5 s to respond. */
+  async #store(body) {
+    const api = new Api({});
+    try {
+      await api.request("PUT", `${api.execution(this.#execution)}/progress?attempt=${this.#attempt}`, body, after(2000), {
+        isIdempotent: true,
+      });
+      return true;
+    } catch (error) {
+      // After 409, the attempt is over.
+      if (error.status !== 409) console.warn(`hearth: cannot store the progress of job ${this.#execution}: ${error.message}`);
+      return error.code === "not_configured" || (error.status >= 400 && error.status < 429);
+    }
+  }
+}
+
+const currentOutput = new AsyncLocalStorage();
+
+/** The mark for the lines of one call, and the lines that it has not finished yet. */
+class Output {
+  mark;
+  unfinished = new Map();
+  isOpen = true;
+
+  constructor(invocation) {
+    this.mark = `\x1b_hearth:${invocation}\x1b\\`;
+  }
+
+  close() {
+    // A task that outlives its call no longer belongs to it.
+    this.isOpen = false;
+    for (const [stream, rest] of this.unfinished) if (rest) stream.writeLines(this.mark, [rest]);
+  }
+}
+
+/** Replaces the `write` method of a stream, so that the node can tell apart the lines of concurrent calls. */
+class MarkedStream {
+  static #installed = new Set();
+  #write;
+  #isMidLine = false;
+
+  static install(stream) {
+    if (MarkedStream.#installed.has(stream)) return;
+    MarkedStream.#installed.add(stream);
+    const marked = new MarkedStream(stream);
+    stream.write = (chunk, ...options) => marked.#intercept(chunk, options);
+  }
+
+  constructor(stream) {
+    this.#write = stream.write.bind(stream);
+  }
+
+  /** The lines have one character for each byte, because a chunk can end within a character. */
+  writeLines(mark, lines, callback) {
+    // A mark counts only at the start of a line.
+    const start = this.#isMidLine && lines.length > 0 ? "\n" : "";
+    if (start) this.#isMidLine = false;
+    return this.#write(start + lines.map((line) => `${mark}${line}\n`).join(""), "latin1", callback);
+  }
+
+  #intercept(chunk, options) {
+    const output = currentOutput.getStore();
+    if (!output?.isOpen) {
+      if (chunk.length > 0) this.#isMidLine = chunk.at(-1) !== "\n" && chunk.at(-1) !== 10;
+      return this.#write(chunk, ...options);
+    }
+    const encoding = options.find((option) => typeof option === "string");
+    const callback = options.find((option) => typeof option === "function");
+    const bytes = typeof chunk === "string" ? Buffer.from(chunk, encoding) : Buffer.from(chunk);
+    const lines = ((output.unfinished.get(this) ?? "") + bytes.toString("latin1")).split("\n");
+    output.unfinished.set(this, lines.at(-1).length > LINE_BYTES_MAX ? "" : lines.pop());
+    return this.writeLines(output.mark, lines, callback);
+  }
+}
+
+function encodeResult(value) {
+  if (value instanceof Uint8Array) return { status: 200, body: value, headers: { "content-type": BYTES_TYPE } };
+  try {
+    return { status: 200, body: encode(value) };
   } catch (error) {
-    const body = JSON.stringify({ error: error instanceof Error ? `${error.name}: ${error.message}` : inspect(error) });
-    const delayMs = error?.[DELAY_MS];
-    if (delayMs !== undefined) return { status: 503, body, headers: { "retry-after": Math.max(0, Math.ceil(delayMs / 1000)) } };
-    console.error(error);
-    return { status: error?.[PERMANENT] ? 422 : 500, body };
+    // Another attempt would repeat the handler's side effects, and fail in the same way.
+    throw new PermanentError(`the handler's result is not JSON: ${error}`);
   }
 }
 
@@ -620,14 +1131,14 @@ function parsePayload(headers, body) {
   try {
     if (["gzip", "deflate"].includes(headers["content-encoding"] ?? ""))
       body = unzipSync(body, { maxOutputLength: DECOMPRESSED_BYTES_MAX });
-    if (/[/+]json$/.test(mediaType)) return JSON.parse(body.toString() || "null");
+    if (isJson(mediaType)) return parseExact(body.toString() || "null");
     return mediaType.startsWith("text/") ? body.toString() : body;
   } catch (error) {
     throw new PermanentError(`the payload is not valid ${mediaType}: ${error}`);
   }
 }
 
-function toContext(headers) {
+function toContextFields(headers) {
   const read = (name) => unescape(String(headers[name] ?? ""));
   const context = { id: read("ce-id") || read("x-hearth-invocation"), headers };
   const group = read("x-hearth-group") || read("ce-partitionkey");
@@ -635,5 +1146,6 @@ function toContext(headers) {
   if (read("x-hearth-attempt")) context.attempt = Number(read("x-hearth-attempt"));
   if (read("x-hearth-timeout-ms")) context.deadline = Date.now() + Number(read("x-hearth-timeout-ms"));
   if (read("ce-type") && read("ce-type") !== "hearth.invocation") context.eventType = read("ce-type");
+  if (read("x-hearth-progress")) context.lastProgress = parseExact(Buffer.from(read("x-hearth-progress"), "base64").toString());
   return context;
 }

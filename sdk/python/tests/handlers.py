@@ -2,11 +2,14 @@
 
 import asyncio
 import dataclasses
+import logging
 import sys
+import time
 
 import hearth
 
 loops = set()
+logging.basicConfig(format="%(message)s")
 
 
 def blocking(payload, context):
@@ -28,6 +31,21 @@ def blocking(payload, context):
             return sys.stdin.readline()
         case "context":
             return dataclasses.asdict(context)
+        case "bytes":
+            return b"abc"
+        case "progress":
+            for done in range(context.last_progress or 0, 1000):
+                context.progress(done + 1)
+            raise ValueError("after the progress")
+        case "log":
+            print("one", "line", end="")
+            logging.warning("two\nlines")
+            print(" é\nunfinished", end="")
+        case "until stopped":
+            print("running", flush=True)
+            while not context.cancelled:
+                time.sleep(0.005)
+            return "cleaned up"
         case "loops":
             return len(loops)
     return repr(payload)
@@ -35,6 +53,13 @@ def blocking(payload, context):
 
 async def asynchronous(payload, context):
     loops.add(asyncio.get_running_loop())
+    if payload == "until stopped":
+        print("running", flush=True)
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            await asyncio.sleep(0.05)
+            return "cleaned up"
     return blocking(payload, context)
 
 

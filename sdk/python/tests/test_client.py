@@ -7,9 +7,15 @@ import pickle
 import socket
 import threading
 import unittest
+from array import array
+from dataclasses import make_dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from enum import Enum
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 from unittest import mock
+from uuid import UUID
 
 import hearth
 
@@ -36,7 +42,7 @@ WORKFLOW = ok({"executions": [{"id": "w1", "status": "running"}]})
 class Node(BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers.get("content-length", 0)))
-        request = SimpleNamespace(path=self.path, headers=self.headers, body=body)
+        request = SimpleNamespace(method=self.command, path=self.path, headers=self.headers, body=body)
         self.server.requests.append(request)
         reply = self.server.replies.pop(0)
         if callable(reply):
@@ -48,16 +54,16 @@ class Node(BaseHTTPRequestHandler):
         for name, value in headers.items():
             self.send_header(name.replace("_", "-"), value)
         self.end_headers()
-        self.wfile.write((body if isinstance(body, str) else json.dumps(body)).encode())
+        self.wfile.write(body if isinstance(body, bytes) else (body if isinstance(body, str) else json.dumps(body)).encode())
 
-    do_GET = do_POST
+    do_GET = do_PUT = do_DELETE = do_POST
 
 
 class Server(ThreadingHTTPServer):
     request_queue_size = 128
 
 
-class ClientTest(unittest.TestCase):
+class ScriptedTest(unittest.TestCase):
     def setUp(self):
         self.server = Server(("127.0.0.1", 0), Node)
         self.addCleanup(self.server.server_close)
@@ -65,7 +71,7 @@ class ClientTest(unittest.TestCase):
         self.addCleanup(self.server.shutdown)
         self.url = f"http://127.0.0.1:{self.server.server_port}"
         self.enterContext(mock.patch.dict(os.environ, {"HEARTH_URL": self.url, "HEARTH_TOKEN": "t", "HEARTH_SPACE": "team"}, clear=True))
-        self.sleep = self.enterContext(mock.patch("hearth._BlockingClient._sleep"))
+        self.sleep = self.enterContext(mock.patch("hearth._BlockingIO.sleep"))
 
     def script(self, *replies):
         self.server.replies, self.server.requests = list(replies), []
@@ -76,6 +82,8 @@ class ClientTest(unittest.TestCase):
             call(*args, **kwargs)
         return raised.exception
 
+
+class ClientTest(ScriptedTest):
     def test_call_uses_token_space_and_trace(self):
         requests = self.script(ok({"result": 6}), ok({"result": "/w==", "encoding": "base64"}))
         with hearth.trace({"Traceparent": "00-a-b-01", "tracestate": "a\r\nb: c", "cookie": "private"}):
@@ -178,7 +186,7 @@ class ClientTest(unittest.TestCase):
     # triggerdotdev/trigger.dev#3560: a long key caused an unexplained error.
     def test_invalid_input_is_rejected_before_sending(self):
         requests = self.script()
-        for key in ["", "k" * 256, "a\r\nb: c", "é", 7]:
+        for key in ["", "k" * 256, "a\r\nb: c", "é", 7.0, True]:
             for call in (hearth.enqueue, hearth.emit):
                 self.assertRaisesRegex(ValueError, "the key is", call, "f", key=key)
         for name in ["a\r\nb: c", "invoke", ""]:
@@ -193,7 +201,8 @@ class ClientTest(unittest.TestCase):
         self.assertIn("no subscribers", logs.output[0])
         self.assertEqual([requests[0].headers[name] for name in ("idempotency-key", "ce-partitionkey")], ['" "k" "', "%C3%A9%0D%0A%25"])
         self.error(hearth.result, "../a?b")
-        self.assertEqual(requests[1].path, "/v1/spaces/team/executions/..%2Fa%3Fb")
+        self.assertEqual(requests[1].path, "/v1/spaces/team/executions/..%2Fa%3Fb?wait=20000ms")
+        self.assertRaisesRegex(ValueError, "control character", hearth.Client(self.url, token="a\r\nb: c").invoke, "f")
 
     def test_result_waits_for_a_final_status(self):
         self.script(ok({"status": "queued"}), DROP, ok({"status": "succeeded", "result": {"value": 0}}))
@@ -206,6 +215,60 @@ class ClientTest(unittest.TestCase):
         ]:
             self.script(ok(execution))
             self.assertEqual(self.error(hearth.result, "e1", timeout=0).code, code)
+
+    def test_large_result_is_downloaded(self):
+        for fields, body, expected in [
+            ({"contentType": "application/json"}, b"[1]", [1]),
+            ({"contentType": "application/octet-stream"}, "é".encode(), "é"),
+            ({"encoding": "base64"}, b"abc", b"abc"),
+        ]:
+            finished = ok({"status": "succeeded", "result": {"value": "", "truncated": True, "url": "/elsewhere", **fields}})
+            requests = self.script(finished, failure(503, "store_unavailable;store"), ok(body))
+            self.assertEqual(hearth.result("e1"), expected)
+            self.assertEqual(requests[2].path, "/v1/spaces/team/executions/e1/result")
+
+    def test_result_outlasts_an_outage_and_says_so(self):
+        self.script(*[DROP] * 8, ok({"status": "succeeded", "result": {"value": 1}}))
+        with self.assertLogs("hearth") as logs:
+            self.assertEqual(hearth.result("e1"), 1)
+        self.assertEqual(len(logs.output), 1)
+
+    def test_client_moves_to_the_next_node(self):
+        with socket.socket() as unused:
+            unused.bind(("127.0.0.1", 0))
+            client = hearth.Client([f"http://127.0.0.1:{unused.getsockname()[1]}", self.url])
+            self.script(ACCEPTED, ACCEPTED)
+            self.assertEqual([client.enqueue("f"), client.enqueue("f")], ["e1", "e1"])
+        self.assertEqual(self.sleep.call_count, 1)
+
+    def test_status_and_cancel(self):
+        cancelled = {"status": "cancelled", "attemptsMade": 2, "error": {"message": "stopped"}}
+        requests = self.script(ok({"status": "running", "attemptsMade": 2, "progress": {"done": 3}}), DROP, ok(cancelled))
+        self.assertEqual(hearth.status("e1"), hearth.Status("running", False, 2, {"done": 3}))
+        self.assertEqual(hearth.cancel("e1"), hearth.Status("cancelled", True, 2, error="stopped"))
+        self.assertEqual([request.method for request in requests], ["GET", "DELETE", "DELETE"])
+
+    def test_ordinary_values_become_their_usual_json(self):
+        line = make_dataclass("Line", ["price", "day"])
+        model = SimpleNamespace(model_dump=lambda mode, by_alias: {"mode": mode})
+        at = datetime(2027, 1, 31, 3, tzinfo=UTC)
+        payload = [UUID(int=7), at, line(Decimal("10.10"), date(2027, 1, 31)), Enum("Size", {"S": "s"}).S, model, array("d", [0.5]), 2**70]
+        requests = self.script(ACCEPTED, ACCEPTED)
+        hearth.enqueue("f", payload, key=17, group=UUID(int=7))
+        uuid = "00000000-0000-0000-0000-000000000007"
+        expected = [uuid, "2027-01-31T03:00:00+00:00", {"price": "10.10", "day": "2027-01-31"}, "s", {"mode": "json"}, [0.5], 2**70]
+        body = json.loads(requests[0].body)
+        self.assertEqual((body["payload"], body["idempotency_key"], body["group"]), (expected, "17", uuid))
+        hearth.emit("e", key=17, group=3)
+        self.assertEqual((requests[1].headers["idempotency-key"], requests[1].headers["ce-partitionkey"]), ('"17"', "3"))
+        for value, message in [([b"a"], "base64"), (line, "type has no JSON"), (hearth.Job(), "enqueue_many")]:
+            self.assertRaisesRegex(TypeError, message, hearth.invoke, "f", value)
+
+    def test_context_of_a_test_keeps_the_last_progress(self):
+        context = hearth.Context()
+        context.progress("x" * 4094)
+        self.assertRaisesRegex(ValueError, "4097 bytes", context.progress, "x" * 4095)
+        self.assertEqual(len(context.last_progress), 4094)
 
     def test_callback_is_awaited_and_found_on_a_later_page(self):
         first = ok({"operations": [callback("c1", name="other"), callback("c2", name="approval", discarded=True)], "next": 2})
@@ -251,3 +314,12 @@ class ClientTest(unittest.TestCase):
             hearth.Call("complete_callback", "order", "Ada", "A-17", callback="approval"),
         ]
         self.assertEqual((calls, requests), (expected, []))
+
+    def test_fake_maps_and_cancels(self):
+        with hearth.fake({"words": 6, "down": hearth.Error("busy", "function_busy")}) as calls:
+            self.assertEqual(list(hearth.map("words", "ab", key="k")), [6, 6])
+            self.assertEqual([error.code for error in hearth.map("down", [1], return_errors=True)], ["function_busy"])
+            job = hearth.enqueue("words")
+            self.assertEqual([hearth.status(job).status, hearth.cancel(job).status], ["succeeded", "cancelled"])
+            self.assertEqual(self.error(hearth.result, job).code, "cancelled")
+        self.assertEqual([calls[1], calls[3]], [hearth.Call("enqueue", "words", "b", "k-1"), hearth.Call("cancel", "words", job)])

@@ -59,7 +59,7 @@ class DurableTest(unittest.TestCase):
         self.enterContext(mock.patch.dict(os.environ, {"AWS_ENDPOINT_URL_LAMBDA": endpoint}))
         self.sleep = self.enterContext(mock.patch("time.sleep"))
         self.client = hearth.durable_options()["boto3_client"]
-        self.addCleanup(lambda: [connection.close() for connection in self.client._idle])
+        self.addCleanup(hearth._pool.cache_clear)
 
     def script(self, *replies):
         self.server.replies, self.server.requests = list(replies), []
@@ -146,13 +146,13 @@ class DurableTest(unittest.TestCase):
             barrier.wait()
             return STORED
 
-        self.script(*[hold] * 8)
+        earlier = self.script(*[hold] * 8)
         with ThreadPoolExecutor(8) as pool:
             list(pool.map(lambda _: self.checkpoint(), range(8)))
-        requests = self.script(*[DROP] * 8, STORED)
+        requests = self.script(DROP, STORED)
         self.assertEqual(self.checkpoint(), {"CheckpointToken": "t2"})
         self.assertEqual(len({request.body for request in requests}), 1)
-        self.sleep.assert_not_called()
+        self.assertEqual([request.port in {old.port for old in earlier} for request in requests], [True, False])
 
     def test_silent_node_causes_a_timeout(self):
         finished = threading.Event()

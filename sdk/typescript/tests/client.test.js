@@ -3,42 +3,15 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
-import { text } from "node:stream/consumers";
-import { after, beforeEach, test } from "node:test";
+import { test } from "node:test";
 
 import * as hearth from "../hearth.js";
+import { DROP, failure, ok, requests, script, SILENCE, url } from "./node.js";
 
-const DROP = Symbol("drop");
-const SILENCE = Symbol("silence");
 const ACCEPTED = [202, { execution: "e1", status: "queued" }];
-const ok = (body) => [200, body];
-const failure = (status, reason, headers) => [status, { error: "the reason" }, { "x-hearth-error": reason, ...headers }];
 const callback = (id, fields) => ({ id, callbackId: id, status: "STARTED", ...fields });
 const jobs = (length) => Array.from({ length }, (_, payload) => ({ payload }));
 const WORKFLOW = ok({ executions: [{ id: "w1", status: "running" }] });
-
-let replies, requests;
-const server = createServer(async (request, response) => {
-  requests.push({ path: request.url, headers: request.headers, body: await text(request) });
-  const reply = replies.shift();
-  if (reply === DROP) return request.socket.destroy();
-  if (reply === SILENCE) return;
-  const [status, body, headers] = reply;
-  response.writeHead(status, headers).end(typeof body === "string" ? body : JSON.stringify(body));
-});
-await once(server.listen(0, "127.0.0.1"), "listening");
-const url = `http://127.0.0.1:${server.address().port}`;
-after(() => server.close());
-
-function script(...next) {
-  [replies, requests] = [next, []];
-}
-
-beforeEach(() => {
-  for (const name of Object.keys(process.env)) if (name.startsWith("HEARTH_")) delete process.env[name];
-  Object.assign(process.env, { HEARTH_URL: url, HEARTH_TOKEN: "t", HEARTH_SPACE: "team" });
-  script();
-});
 
 test("a call uses the token, space and trace", async () => {
   script(ok({ result: 6 }), ok({ result: "/w==", encoding: "base64" }));
@@ -85,12 +58,16 @@ test("a rejected call is retried, unless the delay exceeds the timeout", async (
   await assert.rejects(hearth.enqueue("f"), { code: "rate_limited", mayHaveRun: false, retryAfterMs: 3_600_000 });
 });
 
-test("a refused connection ran nothing, but a silent node may have", async () => {
+test("a refused connection ran nothing, so the next node is tried, but a silent node may have", async () => {
   const closed = createServer();
   await once(closed.listen(0, "127.0.0.1"), "listening");
-  const client = new hearth.Client({ url: `http://127.0.0.1:${closed.address().port}` });
+  const closedUrl = `http://127.0.0.1:${closed.address().port}`;
+  const client = new hearth.Client({ url: closedUrl });
   await once(closed.close(), "close");
   await assert.rejects(client.invoke("f", null, { timeoutMs: 200 }), { code: "unreachable", mayHaveRun: false });
+  script(ACCEPTED, ACCEPTED);
+  const both = new hearth.Client({ url: [closedUrl, url] });
+  assert.deepEqual([await both.enqueue("f"), await both.enqueue("f")], ["e1", "e1"]);
   script(SILENCE);
   await assert.rejects(hearth.invoke("f", null, { timeoutMs: 1000 }), { code: "timeout", mayHaveRun: true });
 });
@@ -146,13 +123,13 @@ test("a large batch is split, and stops at a failure", async () => {
 
 // triggerdotdev/trigger.dev#3560: a long key caused an unexplained error.
 test("invalid input is rejected before it is sent", async () => {
-  for (const key of ["", "k".repeat(256), "a\r\nb: c", "é", 7]) {
-    for (const call of [hearth.enqueue, hearth.emit]) await assert.rejects(call("f", null, { key }), /the key is/);
+  for (const key of ["", "k".repeat(256), "a\r\nb: c", "é", 2 ** 53, true]) {
+    for (const call of [hearth.enqueue, hearth.emit]) await assert.rejects(call("f", null, { key }), /key (or group )?is/);
   }
   for (const type of ["a\r\nb: c", "invoke", ""]) await assert.rejects(hearth.emit(type), /the event type is/);
   await assert.rejects(hearth.enqueue("f", null, { delayMs: NaN }), /delayMs is NaN/);
   await assert.rejects(hearth.enqueueMany("f", [{ order: 7 }]), /expected an object with a payload/);
-  await assert.rejects(hearth.enqueueMany("f", [...jobs(1000), { payload: 1n }]), TypeError);
+  await assert.rejects(hearth.enqueueMany("f", [...jobs(1000), { payload: globalThis }]), /circular/);
   assert.deepEqual(requests, []);
 });
 
@@ -163,7 +140,7 @@ test("text in headers and paths is escaped", async (context) => {
   assert.match(warn.mock.calls[0].arguments[0], /no subscribers/);
   assert.deepEqual([requests[0].headers["idempotency-key"], requests[0].headers["ce-partitionkey"]], ['" "k" "', "%C3%A9%0D%0A%25"]);
   await assert.rejects(hearth.result("../a?b"), { code: "not_found" });
-  assert.equal(requests[1].path, "/v1/spaces/team/executions/..%2Fa%3Fb");
+  assert.equal(requests[1].path, "/v1/spaces/team/executions/..%2Fa%3Fb?wait=20000ms");
 });
 
 test("result waits for a final status", async () => {
@@ -178,6 +155,44 @@ test("result waits for a final status", async () => {
     script(ok(execution));
     await assert.rejects(hearth.result("e1", { timeoutMs: 0 }), { code });
   }
+});
+
+test("a large result is downloaded", async () => {
+  for (const [fields, body, expected] of [
+    [{ contentType: "application/json; charset=utf-8" }, "[9007199254740993]", [9007199254740993n]],
+    [{ contentType: "application/octet-stream" }, "é", "é"],
+    [{ encoding: "base64" }, "abc", Buffer.from("abc")],
+  ]) {
+    script(ok({ status: "succeeded", result: { value: "", truncated: true, url: "/elsewhere", ...fields } }), ok(body));
+    assert.deepEqual(await hearth.result("e1"), expected);
+    assert.equal(requests[1].path, "/v1/spaces/team/executions/e1/result");
+  }
+});
+
+test("status and cancel", async () => {
+  const cancelled = { status: "cancelled", attemptsMade: 2, error: { message: "stopped" } };
+  script(ok({ status: "running", attemptsMade: 2, progress: { done: 3 } }), DROP, ok(cancelled));
+  assert.deepEqual(await hearth.status("e1"), { status: "running", isFinished: false, attempts: 2, progress: { done: 3 }, error: null });
+  assert.deepEqual(await hearth.cancel("e1"), { status: "cancelled", isFinished: true, attempts: 2, progress: null, error: "stopped" });
+  assert.equal(requests[2].method, "DELETE");
+});
+
+// taskforcesh/bullmq#447: a job could not contain a bigint.
+test("large integers stay exact in both directions", async () => {
+  const numbers = '[1234567890123456789,-9007199254740992,9007199254740991,1e21,1234567890123456.5," 1234567890123456789"]';
+  script(ok(`{"result":${numbers}}`), ACCEPTED);
+  const expected = [1234567890123456789n, -9007199254740992n, 9007199254740991, 1e21, 1234567890123456.5, " 1234567890123456789"];
+  assert.deepEqual(await hearth.invoke("f", { id: 2n ** 64n }), expected);
+  assert.match(requests[0].body, /"payload":{"id":18446744073709551616}/);
+  await hearth.enqueue("f", null, { key: 2n ** 64n, group: 7 });
+  assert.match(requests[1].body, /"idempotency_key":"18446744073709551616","group":"7"/);
+});
+
+test("the context of a test keeps the last progress", () => {
+  const context = hearth.createContext();
+  context.progress("é".repeat(2047));
+  assert.throws(() => context.progress("é".repeat(2048)), /4098 bytes/);
+  assert.deepEqual([context.lastProgress.length, context.signal.aborted], [2047, false]);
 });
 
 test("a callback is awaited, and found on a later page", async () => {
@@ -213,4 +228,16 @@ test("fake records calls without a node", async () => {
     { method: "completeCallback", name: "order", payload: "Ada", key: "A-17", callback: "approval" },
   ]);
   assert.deepEqual(requests, []);
+});
+
+test("fake maps and cancels", async () => {
+  const action = async () => {
+    assert.deepEqual(await Array.fromAsync(hearth.map("words", ["a", "b"], { key: "k" })), [6, 6]);
+    assert.equal((await Array.fromAsync(hearth.map("down", [1], { returnErrors: true })))[0].code, "function_busy");
+    const job = await hearth.enqueue("words");
+    assert.deepEqual([(await hearth.status(job)).status, (await hearth.cancel(job)).status], ["succeeded", "cancelled"]);
+    await assert.rejects(hearth.result(job), { code: "cancelled" });
+  };
+  const calls = await hearth.fake(action, { words: 6, down: new hearth.HearthError("busy", "function_busy") });
+  assert.deepEqual([calls[1], calls[3].method], [{ method: "enqueue", name: "words", payload: "b", key: "k-1" }, "cancel"]);
 });

@@ -130,9 +130,11 @@ test("stale connections do not use up the attempts", async () => {
   const hold = (response) => held.push(response) === 8 && held.forEach((waiting) => send(waiting, STORED));
   script(...Array(8).fill(hold));
   await Promise.all(Array.from({ length: 8 }, () => client.checkpoint(REQUEST)));
-  script(...Array(8).fill(drop), STORED);
+  const ports = requests.map(({ port }) => port);
+  script(drop, STORED);
   assert.deepEqual(await client.checkpoint(REQUEST), { CheckpointToken: "t2" });
   assert.equal(new Set(requests.map(({ body }) => body)).size, 1);
+  assert.deepEqual([ports.includes(requests[0].port), ports.includes(requests[1].port)], [true, false]);
 });
 
 test("a silent node fails the invocation after the timeout", async (context) => {

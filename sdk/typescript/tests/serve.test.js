@@ -3,12 +3,15 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { request } from "node:http";
 import { connect, createServer } from "node:net";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
+
+import { failure, requests, script, url } from "./node.js";
 
 const BOUNDED = { timeout: 60_000 };
 
@@ -17,7 +20,7 @@ async function start(context, name = "run-one") {
   await once(unused.listen(0, "127.0.0.1"), "listening");
   const { port } = unused.address();
   await once(unused.close(), "close");
-  const env = { HOST: "127.0.0.1", PORT: port, HEARTH_FUNCTION: name };
+  const env = { HOST: "127.0.0.1", PORT: port, HEARTH_FUNCTION: name, HEARTH_URL: url, HEARTH_SPACE: "team" };
   const child = spawn(process.execPath, [fileURLToPath(new URL("handlers.js", import.meta.url))], { env });
   context.after(() => child.kill("SIGKILL"));
   const post = async (body, headers) => {
@@ -40,6 +43,78 @@ async function waitListening(port, expected) {
   }
   assert.fail(`listening did not become ${expected}`);
 }
+
+/** Sends a job, and waits until the program has declared that it can stop it. */
+async function startJob(port, name, payload) {
+  const headers = { "x-hearth-stop-token": `token-${name}`, "x-hearth-invocation": name };
+  const job = request({ host: "127.0.0.1", port, method: "POST", headers, agent: false }).end(JSON.stringify(payload));
+  const status = once(job, "response").then(([response]) => response.resume().statusCode);
+  const [interim] = await once(job, "information");
+  assert.deepEqual([interim.statusCode, interim.headers["x-hearth-stoppable"]], [102, "true"]);
+  return { status };
+}
+
+test("a stop ends only its own run", BOUNDED, async (context) => {
+  const { child, port, log } = await start(context);
+  await waitListening(port, true);
+  const stop = async (name) => {
+    const headers = { "x-hearth-stop-token": `token-${name}`, "x-hearth-stop-reason": "cancelled" };
+    assert.equal((await fetch(`http://127.0.0.1:${port}/.hearth/stop`, { method: "POST", headers })).status, 204);
+  };
+  const [first, second] = [await startJob(port, "a", "until stopped"), await startJob(port, "b", "until stopped")];
+  for (const name of ["unknown", "a", "a"]) await stop(name);
+  assert.equal(await first.status, 499);
+  assert.equal(await Promise.race([second.status, sleep(100, "running")]), "running");
+  await stop("b");
+  assert.equal(await second.status, 499);
+  child.kill();
+  assert.equal(await log, "");
+});
+
+test("the last progress is stored before the response", BOUNDED, async (context) => {
+  const { port, post } = await start(context);
+  await waitListening(port, true);
+  const job = { "x-hearth-invocation": "e1", "x-hearth-attempt": "2" };
+  script([204, ""], [204, ""]);
+  assert.equal((await post('"progress"', job))[0], 500);
+  assert.deepEqual(
+    requests.map(({ method, path, body }) => `${method} ${path} ${body}`),
+    ["1", "1000"].map((body) => `PUT /v1/spaces/team/executions/e1/progress?attempt=2 ${body}`),
+  );
+  // The next attempt has nothing left to report, and a synchronous call has no place for it.
+  script();
+  await post('"progress"', { ...job, "x-hearth-progress": btoa("1000") });
+  await post('"progress"');
+  assert.deepEqual(requests, []);
+  script(failure(403, "forbidden;gateway"), failure(403, "forbidden;gateway"));
+  assert.match((await post('"progress"', job))[1].error, /after the progress/);
+});
+
+test("lines are marked once the node removes marks", BOUNDED, async (context) => {
+  const { child, port, post, log } = await start(context);
+  const output = text(child.stdout);
+  await waitListening(port, true);
+  await post('"log"', { "x-hearth-invocation": "old" });
+  const job = await startJob(port, "a", "log");
+  await job.status;
+  await post('"permanent"', { "x-hearth-invocation": "b" });
+  child.kill();
+  const readable = (lines) => lines.replaceAll("\x1b_hearth:", "<").replaceAll("\x1b\\", ">");
+  assert.equal(readable(await output), "one line é\nunfinished\n<a>one line é\n<a>unfinished\nstopped\n");
+  assert.match(readable(await log), /^two\nlines\n<a>two\n<a>lines\n<b>PermanentError.*\n(<b>.*\n)+$/);
+});
+
+test("bytes and large integers are returned unchanged", BOUNDED, async (context) => {
+  const { port } = await start(context);
+  await waitListening(port, true);
+  for (const [body, expected, type] of [
+    ['"bytes"', "abc", "application/octet-stream; charset=binary"],
+    ["1234567890123456789", "1234567890123456789", "application/json"],
+  ]) {
+    const response = await fetch(`http://127.0.0.1:${port}/`, { method: "POST", body, headers: { "content-type": "application/json" } });
+    assert.deepEqual([await response.text(), response.headers.get("content-type")], [expected, type]);
+  }
+});
 
 test("outcomes have their status", BOUNDED, async (context) => {
   const { child, port, post, log } = await start(context);
@@ -68,7 +143,7 @@ test("the payload and the context are decoded", BOUNDED, async (context) => {
     ["", {}, null],
     ['"no result"', {}, null],
     ["é", { "content-type": "text/plain; charset=utf-8" }, "é"],
-    [Buffer.from([255]), { "content-type": "image/png" }, { type: "Buffer", data: [255] }],
+    [Buffer.from([255]), { "content-type": "image/png" }, [255]],
     [gzipSync("[1]"), { "content-encoding": "gzip" }, [1]],
   ]) {
     assert.deepEqual(await post(body, headers), [200, expected, null]);

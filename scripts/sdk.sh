@@ -47,7 +47,7 @@ sed 's|^ *//empty$||; 3G' "$work/hearth.js" | format babel >"$work/formatted"
 update sdk/typescript/hearth.js "$work/formatted"
 
 # An image can contain only the files of its own directory.
-for copy in examples/shop/*/hearth.py; do update "$copy" sdk/python/hearth.py; done
+for copy in examples/embeddings/hearth.py examples/shop/*/hearth.py; do update "$copy" sdk/python/hearth.py; done
 
 # Checks the types of the templates that use the library. The declarations stand in for AWS's SDK.
 for template in crates/cli/templates/typescript{,-app}; do

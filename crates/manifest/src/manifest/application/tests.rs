@@ -175,6 +175,8 @@ fn errors_of_the_api_get_line_and_field_of_the_file() {
 fn example_is_valid() {
     let text = include_str!("../../../../../examples/shop/hearth.toml");
     assert_eq!(parse(text, Some("staging")).unwrap().functions.len(), 4);
+    let text = include_str!("../../../../../examples/embeddings/hearth.toml");
+    assert_eq!(parse(text, None).unwrap().functions.len(), 3);
 }
 
 #[test]

@@ -291,8 +291,8 @@ await step('forms explain what they cannot do', async () => {
   await reject(demotion, /last admin|only admin/);
   assert.equal((await stored(`/v1/users/${ada.id}`)).role, 'admin');
 
-  const schedules = [{ scheduleId: 'sweep', every: '100h', eventType: 'sweep' }];
-  await deploy('tools', { functions: [{ function: record('tool') }], schedules });
+  const schedules = [{ scheduleId: 'sweep', every: '100h' }];
+  await deploy('tools', { functions: { tool: { function: record('tool'), schedules } } });
   await visit(page, 'schedules');
   await see(await openDialog(page, { row: 'sweep', opener: 'Edit' }), 'next deploy of the application tools');
   await page.keyboard.press('Escape');

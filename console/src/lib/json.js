@@ -1,7 +1,8 @@
 // Reads and writes JSON without changing its numbers. `JSON.parse` alone rounds integers beyond 2^53, and turns 1.0 into 1.
 
 /** The fields of the API whose values are a user's own JSON. The console shows them, and never calculates with them. */
-const USER_FIELDS = ['data', 'value', 'payload', 'result', 'progress'];
+const USER_FIELDS = ['data', 'value', 'progress'];
+const TOO_DEEP = 'This JSON is nested too deeply for the browser. Read it with the CLI.';
 const LARGE_INTEGER = /^-?\d{16,}$/;
 
 /** A number that JavaScript would write differently. */
@@ -39,7 +40,15 @@ export function readJson(text) {
  * Like `readJson`, but the node's own measurements, such as a rate of `0.0`, are ordinary numbers.
  * @param {string} text
  */
-export const readResponse = (text) => withOrdinaryNumbers(readJson(text));
+export function readResponse(text) {
+  try {
+    return withOrdinaryNumbers(readJson(text));
+  } catch (error) {
+    // A payload can be nested too deeply for a reviver. The rest of its record is still needed.
+    if (error instanceof RangeError) return withOrdinaryNumbers(JSON.parse(text), TOO_DEEP);
+    throw error;
+  }
+}
 
 /**
  * @param {unknown} value
@@ -56,12 +65,13 @@ export const isObject = (value) => value instanceof Object && Object.getPrototyp
 
 /**
  * @param {any} value changed in place
+ * @param {string} [placeholder] replaces the user's own JSON
  * @returns {any}
  */
-function withOrdinaryNumbers(value) {
+function withOrdinaryNumbers(value, placeholder) {
   if (value instanceof ExactNumber) return LARGE_INTEGER.test(value.source) ? value : value.valueOf();
-  if (value instanceof Object)
-    for (const name of Object.keys(value))
-      if (!USER_FIELDS.includes(name)) value[name] = withOrdinaryNumbers(value[name]);
+  if (!(value instanceof Object)) return value;
+  for (const [name, field] of Object.entries(value))
+    value[name] = USER_FIELDS.includes(name) ? (placeholder ?? field) : withOrdinaryNumbers(field, placeholder);
   return value;
 }

@@ -5,6 +5,7 @@ import { sendChecked } from '../../lib/api.js';
 import { downloadText } from '../../lib/download.js';
 import { excerpt, formatCount, formatJson, plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
+import { writeJson } from '../../lib/json.js';
 import { useMemo } from '../../vendor/hooks.js';
 
 /** Indentation multiplies the size of nested JSON, so larger values stay compact. */
@@ -47,7 +48,7 @@ export function ContentCard({ title, content }) {
 function formatValue(value, bytes) {
   if (typeof value === 'string') return value;
   try {
-    return bytes <= INDENTED_BYTES_MAX ? formatJson(value) : JSON.stringify(value);
+    return bytes <= INDENTED_BYTES_MAX ? formatJson(value) : writeJson(value);
   } catch {
     return 'This JSON is nested too deeply for the browser. “hearth execution get” prints it.';
   }

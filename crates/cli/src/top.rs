@@ -34,6 +34,8 @@ Exit codes:
 
 /// How often a node computes a new report.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// The old tables stay on the screen until a refresh has failed, so it must not take long.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(8);
 /// Moves the cursor to the top left corner, and erases the screen from there.
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[J";
 
@@ -66,6 +68,7 @@ async fn refresh(
     first: ApiResponse,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    let api = Api::config(options)?;
     let mut outcome: Result<Activity, Failure> = first.json();
     loop {
         let text = match outcome {
@@ -82,7 +85,7 @@ async fn refresh(
         console.text(&fit(&text, rows.into(), columns.into()))?;
         tokio::time::sleep(INTERVAL).await;
         let path = space.map_or_else(paths::activity, paths::space_activity);
-        let response = Api::config(options)?.request(path.get()).await;
+        let response = api.request(path.get().timeout(REFRESH_TIMEOUT)).await;
         outcome = response.and_then(|response| response.json());
     }
 }

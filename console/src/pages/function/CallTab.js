@@ -25,8 +25,11 @@ export function CallTab({ space, id, path, record, application }) {
   const [result, setResult] = useState(/** @type {{ response: Response, text: string } | null} */ (null));
   const [started, setStarted] = useState('');
 
-  /** @param {Fields} fields */
-  async function call({ payload, qualifier }) {
+  /**
+   * @param {Fields} fields
+   * @param {string} key
+   */
+  async function call({ payload, qualifier }, key) {
     parseJson('The payload', payload);
     setResult(null);
     setStarted('');
@@ -36,7 +39,7 @@ export function CallTab({ space, id, path, record, application }) {
     const fields = `"space":${JSON.stringify(space)},"function_name":${name},"payload":${payload.trim() || 'null'}`;
     if (record.durable) {
       /** @type {Api['Accepted']} */
-      const accepted = await request('POST', '/invoke', `{${fields},"async":true}`);
+      const accepted = await request('POST', '/invoke', `{${fields},"async":true}`, { 'idempotency-key': key });
       setStarted(accepted.execution);
       return announce('The workflow has started.');
     }

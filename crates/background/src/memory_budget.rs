@@ -6,7 +6,7 @@ use std::sync::Arc;
 use limits::{FairBudget, Holder, Share};
 use parking_lot::Mutex;
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, Space};
-use queue::Delivery;
+use queue::{Delivery, Origin};
 
 /// Deliveries of up to this size are not counted, because the queue bounds their number.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -39,9 +39,7 @@ impl MemoryBudget {
         delivery: &Delivery,
         payload_bytes: usize,
     ) -> Result<Option<Share>, Failure> {
-        let function = function_of(delivery);
-        let result_bytes = self.result_bytes.lock().get(&function).copied();
-        let bytes = payload_bytes + result_bytes.unwrap_or(0);
+        let bytes = payload_bytes + self.expected_result_bytes(delivery);
         if bytes <= SMALL_BYTES_MAX {
             return Ok(None);
         }
@@ -60,7 +58,7 @@ impl MemoryBudget {
         Ok(Some(share))
     }
 
-    /// Records the size of a result, which the function's next deliveries then reserve.
+    /// Records the size of a result, which the function's next jobs then reserve.
     pub(crate) fn record_result(&self, delivery: &Delivery, bytes: usize) {
         let function = function_of(delivery);
         let mut result_bytes = self.result_bytes.lock();
@@ -71,6 +69,19 @@ impl MemoryBudget {
         } else {
             result_bytes.remove(&function);
         }
+    }
+
+    /// Only a job's result is kept until it is stored. Notifications in particular must not wait for their function's jobs.
+    fn expected_result_bytes(&self, delivery: &Delivery) -> usize {
+        if !matches!(delivery.origin, Origin::Execution(_)) {
+            return 0;
+        }
+        let function = function_of(delivery);
+        self.result_bytes
+            .lock()
+            .get(&function)
+            .copied()
+            .unwrap_or(0)
     }
 }
 
@@ -93,7 +104,7 @@ mod tests {
             space: Space::default_space(),
             function_id: function.parse().unwrap(),
             alias: None,
-            origin: queue::Origin::Execution(protocol::ExecutionId::at(std::time::UNIX_EPOCH)),
+            origin: Origin::Execution(protocol::ExecutionId::at(std::time::UNIX_EPOCH)),
             ordinal: 0,
             accepted_at: std::time::UNIX_EPOCH,
             not_before: None,
@@ -130,6 +141,11 @@ mod tests {
         memory.record_result(&job("f"), 5 * MIB);
         assert!(fill(&memory, "f", 100).len() <= 90);
         assert_eq!(fill(&memory, "other", 100).len(), 600);
+        let notification = Delivery {
+            origin: Origin::End(queue::DeliveryId::random()),
+            ..job("f")
+        };
+        assert!(memory.reserve(&notification, 100).unwrap().is_none());
         memory.record_result(&job("f"), 100);
         assert!(fill(&memory, "f", 100).len() <= 100);
         for _ in 0..100 {

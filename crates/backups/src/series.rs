@@ -176,6 +176,7 @@ impl Series {
         let mut verifier = CodeVerifier::new(Box::pin(self.newest_manifest()).await?, taken_at_ms);
         let (code, mut warnings) =
             Box::pin(self.write_code(source, code, key, &mut verifier)).await?;
+        source.release_snapshot().await;
         // The state and a single node's snapshot already contain the cluster secret.
         if key.is_some() && state.is_none() && !is_single_node {
             match source.cluster_secret().await {
@@ -315,7 +316,11 @@ impl Series {
                 }
                 Err(CopyError::Read(error)) if warnings.len() < MISSING_NAMED_MAX => {
                     let path = code_path(&code, None);
-                    warnings.push(format!("the backup lacks the code {path}: {error}"));
+                    let kind = match code {
+                        Code::Job { .. } => "job payload or result",
+                        Code::Archive { .. } | Code::Blob { .. } => "code",
+                    };
+                    warnings.push(format!("the backup lacks the {kind} {path}: {error}"));
                 }
                 Err(CopyError::Read(_)) => unnamed += 1,
             }

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use blob_store::{Code, Packages, stream_file};
 use boxed_async::boxed_async;
@@ -11,6 +12,9 @@ use store::Store;
 use store::etcd::{Member, Members, save_snapshot};
 
 use crate::{ChunkStream, Error, single_node};
+
+/// The time limit of a backup. The next attempt reuses the code that was already copied.
+pub(crate) const BACKUP_TIMEOUT: Duration = Duration::from_hours(6);
 
 /// A temporary snapshot file in the data directory, which is unlinked once it is open.
 const SCRATCH_FILE: &str = "backup-snapshot.db";
@@ -48,7 +52,7 @@ pub trait Source: Debug + Send + Sync {
     /// Fails on a disk error.
     async fn cluster_secret(&self) -> Result<Vec<u8>, Error>;
 
-    /// Lists the cluster's code archives and blobs.
+    /// Lists the cluster's code archives and image blobs, and the job blobs that the last snapshot refers to.
     ///
     /// # Errors
     /// Fails if the store is unavailable.
@@ -59,6 +63,9 @@ pub trait Source: Debug + Send + Sync {
     /// # Errors
     /// Fails if no live node has a copy.
     async fn read_code(&self, code: &Code) -> io::Result<ChunkStream>;
+
+    /// Reports that the files of the last snapshot have been copied, so that the cluster may delete them.
+    async fn release_snapshot(&self) {}
 }
 
 /// The [`Source`] of a running cluster.
@@ -107,6 +114,11 @@ impl Source for ClusterSource {
         // Store the images first, because the snapshot must contain their records.
         if let Err(error) = Box::pin(self.packages.adopt_used_images()).await {
             tracing::warn!(%error, "storing the images of this node for a backup failed");
+        }
+        // An etcd that is full rejects the write, but can still be backed up. The backup reports any blob that it misses.
+        let job_blobs = self.packages.job_blobs();
+        if let Err(error) = job_blobs.begin_backup(BACKUP_TIMEOUT).await {
+            tracing::warn!(%error, "keeping the blobs of jobs for a backup failed");
         }
         // Buffer the snapshot in a file, so that a slow destination does not hold an etcd transaction open.
         let path = self.data_dir.join(SCRATCH_FILE);
@@ -158,6 +170,13 @@ impl Source for ClusterSource {
     async fn read_code(&self, code: &Code) -> io::Result<ChunkStream> {
         let pieces = self.packages.stream_code(code).await;
         pieces.map_err(io::Error::other)
+    }
+
+    async fn release_snapshot(&self) {
+        let job_blobs = self.packages.job_blobs();
+        if let Err(error) = job_blobs.end_backup().await {
+            tracing::info!(%error, "releasing the blobs of jobs after a backup failed, they stay until its time limit");
+        }
     }
 }
 

@@ -55,6 +55,7 @@ const NODE_RULES: &[(&str, Rule)] = &[
     ("firewall", machine::firewall),
     ("groups", executions::groups),
     ("idempotency_keys", executions::idempotency_keys),
+    ("job_blobs", executions::job_blobs),
     ("maintenance", maintenance::tasks),
     ("memory", machine::memory),
     ("nodes", peers::nodes),

@@ -41,6 +41,7 @@ pub(crate) mod drain;
 mod etag;
 mod event_steps;
 mod event_types;
+mod execution_content;
 mod execution_progress;
 mod execution_results;
 mod execution_search;
@@ -192,6 +193,8 @@ pub(crate) fn executions() -> OpenApiRouter<Arc<GatewayState>> {
         .routes(routes!(executions::read, executions::cancel))
         .routes(routes!(execution_results::read_many))
         .routes(routes!(execution_progress::report))
+        .routes(routes!(execution_content::result))
+        .routes(routes!(execution_content::payload))
         .routes(routes!(executions::retry))
         .routes(routes!(executions::delete))
         .routes(routes!(groups::list_events))

@@ -9,6 +9,7 @@ use std::time::Duration;
 use accounts::Accounts;
 use actors::Control;
 use actors::supervisor::RunningControlPlane;
+use background::executions::BlobStorage;
 use background::{Destinations, EventSources, Executions, Scheduler, scheduler, sources};
 use cluster::identity::Identity;
 use cluster::listen::PeerSockets;
@@ -227,6 +228,7 @@ impl Startup<'_> {
         let events = self.start_events(
             queues,
             (control, workflows),
+            &member_list,
             &plugins,
             destinations,
             paused.subscribe(),
@@ -538,17 +540,22 @@ impl Startup<'_> {
         &self,
         queues: Queues,
         (control, workflows): (&Control, Arc<Workflows>),
+        member_list: &MemberList,
         plugins: &wire::Plugins,
         destinations: Destinations,
         paused: watch::Receiver<bool>,
     ) -> Events {
         let settings = self.settings;
         self.spawn(queues.audit(settings));
-        let executions = Executions::new(
+        let mut executions = Executions::new(
             Arc::clone(&self.store),
             settings.executions.clone(),
             settings.node.name.as_str().into(),
         );
+        if let Some(packages) = control.catalog.packages() {
+            let storage = BlobStorage::new(packages.job_blobs(), member_list.version(), settings);
+            executions = executions.with_blobs(storage);
+        }
         let events = queues.start(
             settings,
             (control, executions, workflows),

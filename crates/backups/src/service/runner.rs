@@ -17,14 +17,13 @@ use crate::encryption::EncryptionKey;
 use crate::location::Location;
 use crate::manifest::Lineage;
 use crate::series::{PendingBackup, Series};
+use crate::source::BACKUP_TIMEOUT;
 use crate::{Error, Retention};
 
 /// A node gives up a backup whose claim it has not renewed for this long. Less than [`TAKEOVER_AFTER`].
 const CLAIM_VALID: Duration = Duration::from_secs(24);
 /// How long other nodes wait for the preferred node, or for a claim to be renewed, before they take over.
 pub(super) const TAKEOVER_AFTER: Duration = Duration::from_secs(30);
-/// The time limit of a backup. The next attempt reuses the code that was already copied.
-const BACKUP_TIMEOUT: Duration = Duration::from_hours(6);
 /// The retry delay after a backup that failed or is missing code, unless the schedule's interval is shorter.
 const RETRY_AFTER_MS: u64 = 5 * 60_000;
 /// The longest sleep until a backup is due, since the wall clock may jump.

@@ -1,4 +1,4 @@
-//! Rules about stuck groups, and the storage limits for delayed and failed jobs, groups and idempotency keys.
+//! Rules about stuck groups, and the storage limits for delayed and failed jobs, groups, idempotency keys and job blobs.
 
 use std::time::Duration;
 
@@ -108,6 +108,21 @@ pub(super) fn idempotency_keys(facts: &Facts<'_>) -> Outcome {
             largest_space(usage)
         );
         let remedy = "raise executions.keys_max, or lower executions.key_window";
+        Problem::new(Warning, text, remedy)
+    });
+    Some(problem.into_iter().collect())
+}
+
+pub(super) fn job_blobs(facts: &Facts<'_>) -> Outcome {
+    let usage = &facts.executions.as_ref()?.blobs;
+    let problem = (usage.percent >= WARNING_PERCENT).then(|| {
+        let text = format!(
+            "large payloads and results of jobs use over {WARNING_PERCENT}% of their storage limit{}; at 80%, its new jobs \
+             are rejected",
+            largest_space(usage)
+        );
+        let remedy = "cancel waiting jobs, retry or delete failed jobs and dead letters, or raise executions.blobs_bytes_max; \
+                      a node lowers that limit to half of its available disk space";
         Problem::new(Warning, text, remedy)
     });
     Some(problem.into_iter().collect())

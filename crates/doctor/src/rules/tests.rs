@@ -241,9 +241,13 @@ fn nearly_full_storage_for_jobs_and_keys_is_a_warning() {
                 percent: 70,
                 largest_space: None,
             },
+            blobs: background::executions::Usage {
+                percent: 70,
+                largest_space: Some("shop".to_owned()),
+            },
         });
     };
-    let expected = "warning delayed_executions -, warning failed_jobs -, warning groups -, warning idempotency_keys -";
+    let expected = "warning delayed_executions -, warning failed_jobs -, warning groups -, warning idempotency_keys -, warning job_blobs -";
     check(&by_hand(), fill, expected, "executions.delayed_bytes_max");
     insta::assert_snapshot!(describe(&by_hand(), fill));
 }

@@ -189,7 +189,7 @@ pub(super) async fn read(
 }
 
 /// Reads a workflow, or a job without its payload.
-async fn read_current(
+pub(super) async fn read_current(
     shared: &GatewayState,
     space: &Space,
     id: ExecutionId,

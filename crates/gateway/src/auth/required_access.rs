@@ -28,7 +28,8 @@ pub(super) enum RequiredAccess {
     Space(Space, Scope),
     /// The right to read or to write in this space, for a `POST` that changes nothing.
     Query(Space),
-    /// The right to read in this space, as a member: code may contain credentials, which viewers must not get.
+    /// The right to read in this space, as a member: code and the raw content of jobs may contain credentials, which
+    /// viewers must not get.
     Code(Space),
     /// A user account, also without auth, and a credential with this scope.
     Account(Scope),
@@ -161,7 +162,9 @@ fn space_access(method: &Method, path: &str) -> Option<RequiredAccess> {
     if *method == Method::POST && below == Some("executions/results") {
         return Some(RequiredAccess::Space(space, Scope::Read));
     }
-    if is_read(method) && (is_below("archives") || is_below("blobs")) {
+    let is_job_content =
+        is_below("executions") && (path.ends_with("/result") || path.ends_with("/payload"));
+    if is_read(method) && (is_below("archives") || is_below("blobs") || is_job_content) {
         return Some(RequiredAccess::Code(space));
     }
     let members_may_write =
@@ -253,6 +256,13 @@ mod tests {
         );
         requires("GET /api/v1", RequiredAccess::Account(Scope::Read));
         requires("GET /v1/spaces/team/executions", space("team", Scope::Read));
+        for content in ["result", "payload/"] {
+            let members_only = RequiredAccess::Code("team".parse().unwrap());
+            requires(
+                &format!("GET /v1/spaces/team/executions/7/{content}"),
+                members_only,
+            );
+        }
         requires(
             "DELETE /v1/spaces/team/executions/7",
             space("team", Scope::Write),

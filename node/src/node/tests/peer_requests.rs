@@ -59,6 +59,7 @@ const PARTS: &[(&str, &str)] = &[
         "$COUNTS",
         r#"{"calls":1.0,"errors":0.0,"forwards":{"n2":1.0},"durations":{"3":1.0}}"#,
     ),
+    ("$UUID", "01a21f43-703a-7de3-bff6-b2553d68ccdc"),
     ("$DIGEST", "$KEY$KEY"),
     ("$KEY", "0123456789abcdef0123456789abcdef"),
 ];
@@ -93,6 +94,9 @@ fn requests_and_responses_keep_their_bytes() {
         CopyImage: r#"{"CopyImage":{"image":$IMAGE}}"# => "", "the disk is full";
         ExportImage: r#"{"ExportImage":{"sha256":"$DIGEST"}}"# => "$IMAGE", "the disk is full";
         ExportCachedImage: r#"{"ExportCachedImage":{"sha256":"$DIGEST"}}"# => "$IMAGE", "the disk is full";
+        ReadJobBlob: r#"read-job-blob {"id":"$UUID","offset":0,"len":1}"# => "\0", "";
+        CopyJobBlob: r#"copy-job-blob {"id":"$UUID","space":"shop","sha256":"$DIGEST","size":1}"# => "", "the disk is full";
+        FindJobBlobs: r#"find-job-blobs ["$UUID"]"# => r#"["$UUID"]"#, "[]";
 
         SyncAlerts: r#"{"alerts.sync":$TRACKER}"# => r#"{"role":"sender","isStarting":false,"tracker":$TRACKER}"#;
         RelayAlert: r#"{"alerts.relay":{"version":"1","body":"text"}}"# => r#"{"Ok":null}"#, r#"{"Err":{"NotSent":"no route"}}"#;

@@ -26,6 +26,14 @@ pub(super) struct BackupHold {
 }
 
 impl BackupHold {
+    fn new(duration: Duration) -> Self {
+        let began_at_ms = now_ms();
+        Self {
+            began_at_ms,
+            until_ms: began_at_ms + duration_ms(duration),
+        }
+    }
+
     pub(super) fn covers(self, record: &JobBlobRecord) -> bool {
         let was_in_use = match record.state {
             BlobState::Uploading | BlobState::Abandoned => false,
@@ -43,11 +51,7 @@ impl JobBlobs {
     /// # Errors
     /// Fails if the config store does.
     pub async fn begin_backup(&self, duration_max: Duration) -> Result<(), Error> {
-        let began_at_ms = now_ms();
-        let hold = BackupHold {
-            began_at_ms,
-            until_ms: began_at_ms + duration_ms(duration_max),
-        };
+        let hold = BackupHold::new(duration_max);
         let json = serde_json::to_vec(&hold).expect("numbers can be serialized");
         self.store().put(HOLD_KEY, json.into(), None).await?;
         Ok(())
@@ -62,11 +66,10 @@ impl JobBlobs {
         Ok(())
     }
 
-    /// The blobs that the running backup must copy.
+    /// The blobs that the running backup must copy. Without a hold, these are the blobs in use now.
     pub(in crate::store) async fn held_for_backup(&self) -> Result<Vec<JobBlob>, Error> {
-        let Some(hold) = self.backup_hold().await? else {
-            return Ok(Vec::new());
-        };
+        let hold = self.backup_hold().await?;
+        let hold = hold.unwrap_or_else(|| BackupHold::new(Duration::ZERO));
         let records = self.0.read_pages::<JobBlobRecord>(PREFIX).await?;
         let held = records.into_iter().filter(|record| hold.covers(record));
         Ok(held.map(|record| record.blob).collect())

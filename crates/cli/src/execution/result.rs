@@ -143,16 +143,20 @@ fn is_outage(response: &Result<ApiResponse, Failure>) -> bool {
 
 /// Replaces a truncated value with the whole body, in the form that the API uses for short results.
 fn with_body(result: ExecutionResult, body: &[u8]) -> ExecutionResult {
+    let text = std::str::from_utf8(body)
+        .ok()
+        .filter(|_| result.encoding.is_none());
     let has_json_type = result.content_type.as_deref().is_some_and(is_json);
-    let json = has_json_type.then(|| serde_json::from_slice::<Box<RawValue>>(body));
-    let (value, encoding) = match (json, std::str::from_utf8(body)) {
-        (Some(Ok(json)), _) => (Ok(json), None),
-        (_, Ok(text)) => (to_raw_value(text), None),
-        (_, Err(_)) => (to_raw_value(&BASE64_STANDARD.encode(body)), Some(BASE64)),
+    let value = match text {
+        Some(text) if has_json_type => {
+            serde_json::from_str::<Box<RawValue>>(text).or_else(|_| to_raw_value(text))
+        }
+        Some(text) => to_raw_value(text),
+        None => to_raw_value(&BASE64_STANDARD.encode(body)),
     };
     ExecutionResult {
         value: value.expect("a string can be serialized"),
-        encoding: encoding.map(str::to_owned),
+        encoding: text.is_none().then(|| BASE64.to_owned()),
         truncated: false,
         url: None,
         ..result

@@ -65,7 +65,7 @@ Without --async, the command waits for a workflow for at most 15 minutes. The wo
 
 Exit codes:
   0 success, 1 function not found or failed, 64 payload is not JSON,
-  69 no response, 77 not authorised";
+  69 no response, 77 not authorised, 130 batch stopped by Ctrl-C";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]

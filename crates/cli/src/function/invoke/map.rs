@@ -1,12 +1,11 @@
 //! `hearth function invoke --batch` without `--async`: runs a job for each line, and prints the results in order.
 
 use std::collections::{HashMap, VecDeque};
+use std::pin::pin;
 use std::time::Duration;
 
 use indicatif::ProgressFinish;
-use protocol::api::{
-    BATCH_ITEMS_MAX, BatchItem, BatchResults, ExecutionResult, RESULT_IDS_MAX, ReadResults,
-};
+use protocol::api::{BATCH_ITEMS_MAX, BatchItem, BatchResults, RESULT_IDS_MAX, ReadResults};
 use protocol::{ExecutionId, Space};
 use serde::{Deserialize, Serialize};
 use support::Backoff;
@@ -15,14 +14,17 @@ use tokio::time::{Instant, sleep_until};
 use super::batch::with_line;
 use super::{InvokeTarget, failure};
 use crate::api::{Api, paths};
-use crate::bulk::counting_bar;
+use crate::bulk::{counting_bar, ctrl_c};
 use crate::console::Console;
 use crate::execution::result::{BACKOFF, Finished, OUTAGE_MAX, RetryingClient};
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
+mod output;
 #[cfg(test)]
 mod tests;
+
+use output::Output;
 
 /// The size of the payloads in one request, well below the default of `limits.body_max`. A larger payload is sent alone.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -38,8 +40,8 @@ struct Window<'a> {
     jobs: VecDeque<Job>,
     /// The earliest time for the next request that queues jobs.
     queue_at: Instant,
-    /// When a job was last queued or running.
-    active_at: Instant,
+    /// Since when the nodes have rejected jobs, while none of this batch was queued or running.
+    stalled_since: Option<Instant>,
     backoff: Backoff,
 }
 
@@ -51,9 +53,8 @@ struct Job {
 enum JobState {
     Unqueued(BatchItem),
     Queued(ExecutionId),
-    Finished(Box<Finished>),
-    /// The job was rejected, or its record was removed.
-    Failed(Option<ExecutionId>, String),
+    /// The job has finished or was rejected.
+    Finished(Output),
 }
 
 /// The body of `POST /invoke/batch`. It borrows the items, which may have to be sent again.
@@ -69,18 +70,6 @@ struct Submission<'a> {
 struct Results {
     finished: Vec<Finished>,
     missing: Vec<ExecutionId>,
-}
-
-/// A line of the output of `--json`.
-#[derive(Serialize)]
-struct Output {
-    line: usize,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    execution: Option<ExecutionId>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    result: Option<ExecutionResult>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
 }
 
 /// Runs the items, which come with their line numbers. At most `in_flight` have been queued but not printed.
@@ -108,19 +97,26 @@ pub(super) async fn run(
         Job { line, state }
     });
     let mut window = Window::new(&api, options, function);
+    // Without a handler, Ctrl-C would leave the temporary files behind.
+    let mut interrupt = pin!(ctrl_c());
     let mut printed = 0;
     let mut failed = 0;
     while printed < total {
         let free = in_flight - window.jobs.len();
         window.jobs.extend(inputs.by_ref().take(free));
-        let advanced = Box::pin(window.advance()).await;
-        advanced.map_err(|failure| window.with_hint(failure))?;
-        bar.set_position((printed + window.finished_len()) as u64);
-        while let Some(output) = Box::pin(window.pop_finished()).await? {
+        let advanced = tokio::select! {
+            advanced = Box::pin(window.advance()) => advanced,
+            () = &mut interrupt => Err(Failure::new(Exit::Interrupted, "stopped by Ctrl-C")),
+        };
+        let finished = window.jobs.iter().filter_map(Job::output).count();
+        bar.set_position((printed + finished) as u64);
+        while let Some(output) = window.jobs.front().and_then(Job::output) {
             printed += 1;
-            failed += usize::from(output.error.is_some());
-            bar.suspend(|| print(&output, options, console))?;
+            failed += usize::from(output.has_failed());
+            bar.suspend(|| output.print(console))?;
+            window.jobs.pop_front();
         }
+        advanced.map_err(|failure| window.with_hint(failure))?;
     }
     if failed == 0 {
         return Ok(());
@@ -137,7 +133,7 @@ impl<'a> Window<'a> {
             function,
             jobs: VecDeque::new(),
             queue_at: Instant::now(),
-            active_at: Instant::now(),
+            stalled_since: None,
             backoff: BACKOFF,
         }
     }
@@ -162,7 +158,7 @@ impl<'a> Window<'a> {
         } else {
             sleep_until(earliest_repeat).await;
         }
-        self.active_at = Instant::now();
+        self.stalled_since = None;
         Ok(())
     }
 
@@ -199,20 +195,25 @@ impl<'a> Window<'a> {
                 }
                 (Some(id), None) => {
                     job.state = JobState::Queued(id);
-                    self.active_at = Instant::now();
+                    self.stalled_since = None;
                 }
                 (_, error) => {
                     let why = error.map_or_default(|error| with_line(&error.message, &lines));
-                    job.state = JobState::Failed(None, why);
+                    let output = Output::new(job.line, None, Err(why), self.options.json)?;
+                    job.state = JobState::Finished(output);
                 }
             }
         }
-        match overload {
-            Some(why) if self.active_at.elapsed() > OUTAGE_MAX => {
+        if let Some(why) = overload {
+            if self
+                .stalled_since
+                .get_or_insert_with(Instant::now)
+                .elapsed()
+                > OUTAGE_MAX
+            {
                 return Err(Failure::new(Exit::Failed, why));
             }
-            Some(_) => self.queue_at = Instant::now() + REJECTION_PAUSE,
-            None => {}
+            self.queue_at = Instant::now() + REJECTION_PAUSE;
         }
         Ok(())
     }
@@ -222,7 +223,8 @@ impl<'a> Window<'a> {
     async fn read(&mut self, ids: Vec<ExecutionId>, wait: Duration) -> Result<bool, Failure> {
         let wait = Some(format!("{}ms", wait.as_millis()));
         let body = ReadResults { ids, wait };
-        let path = paths::execution_results(&self.options.space);
+        let space = &self.options.space;
+        let path = paths::execution_results(space);
         let response = self.client.call(|_| path.post().json(&body)).await?;
         let Results { finished, missing } = response.accept()?.json()?;
         let finished: HashMap<_, _> = finished.into_iter().map(|job| (job.id, job)).collect();
@@ -231,44 +233,20 @@ impl<'a> Window<'a> {
                 continue;
             };
             // Lines with the same key share an execution.
-            if let Some(outcome) = finished.get(&id) {
-                job.state = JobState::Finished(Box::new(outcome.clone()));
-            } else if missing.contains(&id) {
-                let why = format!("execution {id} is no longer stored, so its result is unknown");
-                job.state = JobState::Failed(Some(id), why);
-            }
+            let outcome = match finished.get(&id).cloned() {
+                Some(execution) => match execution.whole_result(&mut self.client, space).await {
+                    Err(failure) if failure.exit != Exit::Failed => return Err(failure),
+                    outcome => outcome.map_err(|failure| failure.message),
+                },
+                None if missing.contains(&id) => Err(format!(
+                    "execution {id} is no longer stored, so its result is unknown"
+                )),
+                None => continue,
+            };
+            let output = Output::new(job.line, Some(id), outcome, self.options.json)?;
+            job.state = JobState::Finished(output);
         }
         Ok(!finished.is_empty() || !missing.is_empty())
-    }
-
-    /// Removes the first job if it has finished. A large result is downloaded only now, so that only one is in memory.
-    async fn pop_finished(&mut self) -> Result<Option<Output>, Failure> {
-        let Some(Job { line, state }) = self.jobs.pop_front() else {
-            return Ok(None);
-        };
-        let (execution, outcome) = match state {
-            JobState::Unqueued(_) | JobState::Queued(_) => {
-                self.jobs.push_front(Job { line, state });
-                return Ok(None);
-            }
-            JobState::Failed(id, why) => (id, Err(why)),
-            JobState::Finished(finished) => {
-                let id = finished.id;
-                let space = &self.options.space;
-                match finished.whole_result(&mut self.client, space).await {
-                    Err(failure) if failure.exit != Exit::Failed => {
-                        return Err(self.with_hint(failure));
-                    }
-                    outcome => (Some(id), outcome.map_err(|failure| failure.message)),
-                }
-            }
-        };
-        Ok(Some(Output {
-            line,
-            execution,
-            error: outcome.as_ref().err().cloned(),
-            result: outcome.ok(),
-        }))
     }
 
     fn has_unqueued(&self) -> bool {
@@ -280,12 +258,6 @@ impl<'a> Window<'a> {
             JobState::Queued(id) => Some(id),
             _ => None,
         })
-    }
-
-    fn finished_len(&self) -> usize {
-        let is_finished =
-            |job: &&Job| matches!(job.state, JobState::Finished(_) | JobState::Failed(..));
-        self.jobs.iter().filter(is_finished).count()
     }
 
     /// Explains what becomes of the queued jobs when the command fails.
@@ -304,6 +276,13 @@ impl Job {
     fn item(&self) -> Option<&BatchItem> {
         match &self.state {
             JobState::Unqueued(item) => Some(item),
+            _ => None,
+        }
+    }
+
+    fn output(&self) -> Option<&Output> {
+        match &self.state {
+            JobState::Finished(output) => Some(output),
             _ => None,
         }
     }
@@ -327,21 +306,4 @@ fn next_request(jobs: &VecDeque<Job>) -> (Vec<usize>, Vec<&BatchItem>) {
         items.push(item);
     }
     (lines, items)
-}
-
-/// Prints one line of JSON, also for a failed job, so that the lines of the input and the output correspond.
-fn print(output: &Output, options: &Options, console: &mut Console<'_>) -> Result<(), Failure> {
-    if let Some(error) = &output.error {
-        writeln!(console.err, "line {}: {error}", output.line)?;
-    }
-    let json = if options.json {
-        serde_json::to_string(output).expect("the output has a JSON form")
-    } else {
-        let result = output.result.as_ref();
-        result
-            .map_or("null", |result| result.value.get())
-            .to_owned()
-    };
-    // In JSON, a line break can only be whitespace.
-    Ok(console.text(&json.replace(['\r', '\n'], " "))?)
 }

@@ -33,7 +33,7 @@ fn run_batch(lines: usize, options: &str, responses: &[(&str, String)]) -> (Outc
     let line = format!("function invoke f --batch - {options}");
     let outcome = run_against(&server.url, &line, &input, false);
     let requests = server.requests().into_iter();
-    let bodies = requests.map(|request| serde_json::from_str(&request.body).unwrap());
+    let bodies = requests.map(|request| serde_json::from_str(&request.body).unwrap_or_default());
     (outcome, bodies.collect())
 }
 
@@ -114,6 +114,25 @@ fn failed_and_removed_jobs_keep_their_lines_and_are_not_repeated() {
     assert_eq!(
         (&lines[3]["line"], &lines[3]["result"]["value"]),
         (&json!(4), &json!(30))
+    );
+}
+
+/// The cluster may delete a large result while an earlier job is still running.
+#[test]
+fn large_result_is_downloaded_before_its_turn() {
+    let result =
+        json!({"status": 200, "bytes": 70_000, "truncated": true, "value": "x", "url": "/"});
+    let large = json!({"finished": [{"id": id(2), "status": "succeeded", "result": result}], "missing": []});
+    let whole = "x".repeat(output::MEMORY_BYTES_MAX + 1);
+    let responses = [
+        ("202 Accepted", accepted(&[1, 2])),
+        ("200 OK", large.to_string()),
+        ("200 OK", whole.clone()),
+        ("200 OK", finished(&[1])),
+    ];
+    check_ok(
+        &run_batch(2, "", &responses).0,
+        &format!("10\n\"{whole}\"\n"),
     );
 }
 

@@ -20,7 +20,7 @@ const BATCH_LEN_MAX = 1000;
 const DECOMPRESSED_BYTES_MAX = 64 << 20;
 const PROGRESS_BYTES_MAX = 4096;
 const LINE_BYTES_MAX = 64 << 10;
-// The payloads that `map` sends in one request, and the ones that it keeps in flight.
+// The payloads that `map` sends in one request, and the payloads and unread results beyond which it queues no more jobs.
 const MAP_BATCH_BYTES = 1 << 20;
 const MAP_BYTES_MAX = 256 << 20;
 // Default timeouts: for requests that only store something, and for those that wait for a function.
@@ -607,11 +607,17 @@ class MapWindow {
     if (unread.length > 0) {
       const body = encode({ ids: unread.map((job) => job.execution), wait: toDuration(waitMs) });
       const { finished, missing } = await this.#post(`${this.#api.executions()}/results`, body, deadline);
-      const outcomes = new Map<string, unknown>(finished.map((found: any) => [found.id, found]));
+      const outcomes = new Map<string, any>(finished.map((found: any) => [found.id, found]));
       for (const id of missing) {
         outcomes.set(id, new HearthError(`the record of execution ${id} was removed`, "not_found", { status: 404, mayHaveRun: true }));
       }
-      for (const job of unread) job.outcome = outcomes.get(job.execution!);
+      for (const job of unread) {
+        job.outcome = outcomes.get(job.execution!);
+        // Unread results take up storage in the cluster, which deletes them early if it is full.
+        const resultBytes = outcomes.get(job.execution!)?.result?.bytes ?? 0;
+        job.size += resultBytes;
+        this.#windowBytes += resultBytes;
+      }
       if (outcomes.size > 0) return;
     }
     if (remaining(repeatAt)) await sleep(remaining(repeatAt));

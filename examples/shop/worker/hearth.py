@@ -48,7 +48,7 @@ _BATCH_LEN_MAX = 1000
 _DECOMPRESSED_BYTES_MAX = 64 << 20
 _PROGRESS_BYTES_MAX = 4096
 _LINE_LEN_MAX = 64 << 10
-# The payloads that `map` sends in one request, and the ones that it keeps in flight.
+# The payloads that `map` sends in one request, and the payloads and unread results beyond which it queues no more jobs.
 _MAP_BATCH_BYTES = 1 << 20
 _MAP_BYTES_MAX = 256 << 20
 # Default timeouts in seconds: for requests that only store something, and for those that wait for a function.
@@ -746,6 +746,11 @@ class _Map:
                 outcomes[execution] = Error(f"the record of execution {execution} was removed", "not_found", 404, may_have_run=True)
             for job in unread:
                 job.outcome = outcomes.get(job.execution)
+                # Unread results take up storage in the cluster, which deletes them early if it is full.
+                if isinstance(job.outcome, Mapping):
+                    result_bytes = (job.outcome.get("result") or {}).get("bytes", 0)
+                    job.size += result_bytes
+                    self._window_bytes += result_bytes
             if outcomes:
                 return
         await self._client._io.sleep(_remaining(repeat_at))

@@ -42,7 +42,7 @@ class MapTest(ScriptedTest):
     def record(self, id):
         if self.jobs[id] == "bad":
             return {"id": id, "status": "failed", "error": {"code": "function_failed", "message": "no"}}
-        return {"id": id, "status": "succeeded", "result": {"value": self.jobs[id]}}
+        return {"id": id, "status": "succeeded", "result": {"value": self.jobs[id], "bytes": 1 << 30 if self.jobs[id] == "huge" else 1}}
 
     def batches(self):
         return [[item["payload"] for item in json.loads(r.body)["items"]] for r in self.requests if r.path == "/invoke/batch"]
@@ -118,6 +118,11 @@ class MapTest(ScriptedTest):
         for count, _ in enumerate(hearth.map("f", ["x" * 1000] * 12)):
             self.assertLessEqual(len(self.jobs), count + 5)
         self.assertEqual((len(self.jobs), max(len(batch) for batch in self.batches())), (12, 2))
+
+    def test_large_unread_results_hold_back_further_jobs(self):
+        results = hearth.map("f", [0, 1, 2, "huge", 4, 5], in_flight=4)
+        self.assertEqual((list(itertools.islice(results, 4)), len(self.jobs)), ([0, 1, 2, "huge"], 4))
+        self.assertEqual(list(results), [4, 5])
 
     def test_only_the_payload_that_is_too_large_fails(self):
         self.body_max = 2000

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { appendFileSync } from "node:fs";
+import { isDeepStrictEqual } from "node:util";
 
 import * as hearth from "../../../sdk/typescript/hearth.js";
 
@@ -23,11 +24,14 @@ async function caller() {
   for (let n = 0; n < 2; n++) await hearth.emit("noted", { tag: "event" }, { key, group: "é 1" });
   const delayed = await hearth.enqueue("work", "later", { group: "é 1" });
   const permanent = await hearth.enqueue("work", "permanent");
+  const payloads = [2n ** 64n, "bytes", "é".repeat(100_000)];
+  const results = payloads.with(1, Buffer.from("bytes"));
   return {
     invoked: await hearth.invoke("work", "now"),
     delayed: await hearth.result(delayed),
     workflow: await hearth.result(workflow),
     permanent,
+    mapped: await Array.fromAsync(hearth.map("echo", payloads), (result, index) => isDeepStrictEqual(result, results[index])),
     errors: [
       conflict.code,
       (await errorOf(hearth.result(permanent))).code,
@@ -47,6 +51,8 @@ async function work(payload, { attempt, group, deadline }) {
 function sink({ tag }, { id, group, headers }) {
   appendFileSync(process.env.RUNS, `${JSON.stringify({ tag, id, group, trace: headers.traceparent })}\n`);
 }
+
+const echo = (payload) => (payload === "bytes" ? Buffer.from(payload) : payload);
 
 /** Overfills the queue of a paused function. */
 async function fill() {
@@ -84,9 +90,19 @@ async function produce(number) {
   assert.fail("the node was not killed");
 }
 
+/** Runs the producers, and a `map` that goes on until they have noticed the node's death. */
 async function stream() {
-  return Object.assign({}, ...(await Promise.all([0, 1, 2, 3].map(produce))));
+  const url = [process.env.HEARTH_FUNCTIONS_API, process.env.OTHER_NODE];
+  const client = new hearth.Client({ url, token: process.env.HEARTH_TOKEN, space: "team" });
+  let isDone = false;
+  const producers = Promise.all([0, 1, 2, 3].map(produce)).finally(() => (isDone = true));
+  const sent = [];
+  function* numbers() {
+    while (sent.length < 20 || !isDone) yield sent.push(sent.length) - 1;
+  }
+  assert.deepEqual(await Array.fromAsync(client.map("echo", numbers(), { inFlight: 10 })), sent);
+  return Object.assign({}, ...(await producers));
 }
 
 if (process.argv[2]) console.log(JSON.stringify(await { fill, stream }[process.argv[2]]()));
-else await hearth.serve({ caller, work, sink, paused: sink });
+else await hearth.serve({ caller, work, sink, paused: sink, echo });

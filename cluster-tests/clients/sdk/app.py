@@ -8,6 +8,7 @@ import json
 import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from itertools import count, takewhile
 
 import hearth
 
@@ -34,11 +35,14 @@ def caller(payload, context):
         hearth.emit("noted", {"tag": "event"}, key=key, group="é 1")
     delayed = hearth.enqueue("work", "later", group="é 1")
     permanent = hearth.enqueue("work", "permanent")
+    payloads = [2**64, "bytes", "é" * 100_000]
+    results = [2**64, b"bytes", "é" * 100_000]
     return {
         "invoked": hearth.invoke("work", "now"),
         "delayed": hearth.result(delayed),
         "workflow": hearth.result(workflow),
         "permanent": permanent,
+        "mapped": [result == expected for result, expected in zip(hearth.map("echo", payloads), results, strict=True)],
         "errors": [
             conflict.code,
             error_of(hearth.result, permanent).code,
@@ -61,6 +65,10 @@ def sink(payload, context):
     run = {"tag": payload["tag"], "id": context.id, "group": context.group, "trace": context.headers.get("traceparent")}
     with open(os.environ["RUNS"], "a") as file:
         file.write(json.dumps(run) + "\n")
+
+
+def echo(payload, context):
+    return payload.encode() if payload == "bytes" else payload
 
 
 def fill():
@@ -99,11 +107,18 @@ def produce(number):
 
 
 def stream():
+    """Runs the producers, and a `map` that goes on until they have noticed the node's death."""
+    urls = [os.environ["HEARTH_FUNCTIONS_API"], os.environ["OTHER_NODE"]]
+    client = hearth.Client(urls, token=os.environ["HEARTH_TOKEN"], space="team")
     with ThreadPoolExecutor(4) as pool:
-        return {tag: outcome for outcomes in pool.map(produce, range(4)) for tag, outcome in outcomes.items()}
+        producers = [pool.submit(produce, number) for number in range(4)]
+        numbers = takewhile(lambda number: number < 20 or not all(producer.done() for producer in producers), count())
+        results = list(client.map("echo", numbers, in_flight=10))
+    assert len(results) >= 20 and results == list(range(len(results))), results
+    return {tag: outcome for producer in producers for tag, outcome in producer.result().items()}
 
 
 if len(sys.argv) > 1:
     print(json.dumps({"fill": fill, "stream": stream}[sys.argv[1]]()))
 else:
-    hearth.serve({"caller": caller, "work": work, "sink": sink, "paused": sink})
+    hearth.serve({"caller": caller, "work": work, "sink": sink, "paused": sink, "echo": echo})

@@ -91,7 +91,7 @@ impl Application {
         };
         let command = application.command.each_ref().map(String::as_str);
         let handler = |id| Record::command(id, command).concurrency(8);
-        for id in ["work", "sink", "paused"] {
+        for id in ["work", "sink", "paused", "echo"] {
             application.register(handler(id)).await;
         }
         application.post("functions/paused/pause", None).await;
@@ -138,6 +138,7 @@ impl Application {
         assert_eq!(report["workflow"][1], "lost");
         assert_eq!(report["invoked"]["attempt"], Value::Null);
         assert_eq!(report["delayed"]["attempt"], 2);
+        assert_eq!(report["mapped"], json!([true, true, true]));
         assert_eq!(report["delayed"]["group"], "é 1");
 
         let listed = read(&node, "executions?function=work").await;

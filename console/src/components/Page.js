@@ -27,7 +27,7 @@ export function Page({ title, about, actions, live, children }) {
     </div>
     <${ErrorNotice} error=${live?.error} />
     <${MissingNodes} nodes=${live?.activity?.missing} />
-    ${live?.activity?.gaps.map(({ node, error }) => html`<p class="notice warn">The last hour is incomplete for node ${plain(node)}: ${plain(error)}</p>`)}
+    ${live?.activity?.gaps?.map(({ node, error }) => html`<p class="notice warn">The last hour is incomplete for node ${plain(node)}: ${plain(error)}</p>`)}
     ${children}
   `;
 }

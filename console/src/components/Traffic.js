@@ -37,7 +37,7 @@ export function Traffic({
   );
   const hasErrors = history.steps.some((step) => step.errorsPerSecond > 0);
   // The page names the others already.
-  const named = [...activity.missing, ...activity.gaps].map(({ node }) => node);
+  const named = [...activity.missing, ...(activity.gaps ?? [])].map(({ node }) => node);
   const missing = history.missing.filter(({ node }) => !named.includes(node));
   return html`
     <div class="row spread">

@@ -23,10 +23,9 @@ export function Attention({ space, activity, applications, findings = [], more =
     ...more,
   ];
   if (problems.length > 0) return html`<${Problems} problems=${problems} />`;
-  // The page says which nodes it knows nothing about.
-  return (
-    applications.data && activity.missing.length === 0 && html`<p class="notice good">Nothing needs attention.</p>`
-  );
+  // Otherwise the page names the nodes whose data it lacks.
+  const isComplete = activity.missing.length === 0 && !activity.gaps?.length;
+  return applications.data && isComplete && html`<p class="notice good">Nothing needs attention.</p>`;
 }
 
 /**

@@ -5,14 +5,15 @@ import { FunctionLink } from '../../components/FunctionLink.js';
 import { Pending } from '../../components/Pending.js';
 import { Table } from '../../components/Table.js';
 import { Time } from '../../components/Time.js';
-import { request } from '../../lib/api.js';
+import { ApiError, request } from '../../lib/api.js';
 import { plain } from '../../lib/format.js';
 import { html } from '../../lib/html.js';
 import { pageUrl, spacePath, withQuery } from '../../lib/paths.js';
 import { useResource } from '../../lib/resource.js';
 
 const PAGE_LEN = 50;
-const INTERVAL_MS = 3000;
+/** A request may read thousands of records from the store. */
+const INTERVAL_MS = 10_000;
 
 /**
  * The events in the groups of a space, each group in the order in which it runs. Shows nothing if there are none.
@@ -25,19 +26,26 @@ export function GroupedEvents({ space, after }) {
   const { events = [], next } = list.data ?? {};
   if (!events.length && !next && !after && !list.error) return null;
 
-  /** @param {string} id */
-  async function cancel(id) {
-    await request('DELETE', spacePath(space, 'groups', 'events', id));
-    list.reload();
-    return 'Cancelled the event.';
+  /**
+   * @param {string} method
+   * @param {string[]} segments the event's ID, and what follows it
+   * @param {string} done
+   */
+  async function change(method, segments, done) {
+    try {
+      await request(method, spacePath(space, 'groups', 'events', ...segments));
+      return done;
+    } catch (error) {
+      if (error instanceof ApiError && error.status === 404)
+        return 'The event is no longer waiting, so nothing was changed.';
+      throw error;
+    } finally {
+      list.reload();
+    }
   }
 
-  /** @param {string} id */
-  async function retry(id) {
-    await request('POST', spacePath(space, 'groups', 'events', id, 'retry'));
-    list.reload();
-    return 'The next attempt starts now.';
-  }
+  const cancel = (/** @type {string} */ id) => change('DELETE', [id], 'Cancelled the event.');
+  const retry = (/** @type {string} */ id) => change('POST', [id, 'retry'], 'The next attempt starts now.');
 
   /** @param {Api['GroupedEvent']} row */
   const retryButton = (row) => html`

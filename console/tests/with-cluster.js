@@ -6,21 +6,44 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
+import { resolve } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { eventually } from './support/wait.js';
 
 const [hearth, program] = process.argv.slice(2);
 const dir = mkdtempSync(`${tmpdir()}/hearth-console-`);
 const children = [];
+process.env.PROGRAM = resolve(hearth);
 
 function start(command, words, options, stdio = 'ignore') {
   const flags = Object.entries(options).map(([name, value]) => `--${name}=${value}`);
   const child = spawn(command, [...words, ...flags], { stdio });
-  children.unshift({ child, exited: once(child, 'exit') });
+  children.unshift({
+    name: options.name,
+    child,
+    exited: once(child, 'exit'),
+    again: () => start(command, words, options),
+  });
   return children[0];
+}
+
+/** Stops and starts nodes as support/control.js requests. */
+async function controlNodes() {
+  const file = `${dir}/control`;
+  for (;;) {
+    await sleep(100, undefined, { ref: false });
+    if (!existsSync(file)) continue;
+    const [verb, name] = readFileSync(file, 'utf8').split(' ');
+    const { child, exited, again } = children.find((started) => started.name === name);
+    child.kill(verb === 'terminate' ? 'SIGTERM' : 'SIGKILL');
+    await exited;
+    if (verb === 'start') again();
+    rmSync(file);
+  }
 }
 
 async function freeAddresses(count) {
@@ -68,6 +91,7 @@ try {
   });
   for (const { config } of nodes) await eventually(async () => assert.ok((await fetch(`${config}/v1/ready`)).ok));
   const words = [fileURLToPath(new URL(program, import.meta.url)), JSON.stringify({ nodes, dir })];
+  controlNodes();
   const [code] = await start('node', words, {}, 'inherit').exited;
   process.exitCode = code ?? 1;
 } finally {

@@ -15,7 +15,7 @@ mod private_names;
 mod probe;
 mod ready_made;
 mod selection;
-mod support;
+pub(crate) mod support;
 mod user_namespaces;
 mod volume_releases;
 mod volumes;

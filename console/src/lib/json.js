@@ -4,16 +4,15 @@
 const USER_FIELDS = ['data', 'value', 'progress'];
 const TOO_DEEP = 'This JSON is nested too deeply for the browser. Read it with the CLI.';
 const LARGE_INTEGER = /^-?\d{16,}$/;
+/** Other responses, such as most live reports, are read without a reviver, which is several times faster. */
+const NEEDS_REVIVER = new RegExp(`[:,[]\\s*-?\\d{16}|"(${USER_FIELDS.join('|')})":`);
 
 /** A number that JavaScript would write differently. */
-class ExactNumber {
+class ExactNumber extends Number {
   /** @param {string} source */
   constructor(source) {
+    super(source);
     this.source = source;
-  }
-
-  valueOf() {
-    return Number(this.source);
   }
 
   toString() {
@@ -41,6 +40,7 @@ export function readJson(text) {
  * @param {string} text
  */
 export function readResponse(text) {
+  if (!NEEDS_REVIVER.test(text)) return JSON.parse(text);
   try {
     return withOrdinaryNumbers(readJson(text));
   } catch (error) {

@@ -17,6 +17,8 @@ export function ScheduleEditor({ space, id, warning, onDone }) {
   async function save({ scheduleId, when, timeZone, functionId, eventType, data, enabled }, _stopped, opened) {
     const [target, ...alias] = functionId.split(':');
     const isInterval = INTERVAL.test(when);
+    if (isInterval && timeZone && timeZone !== opened.record?.timeZone)
+      throw new Error('An interval has no time zone. Clear the time zone, or use a cron expression.');
     const edited = {
       ...opened.record,
       scheduleId,

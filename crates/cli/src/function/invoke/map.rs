@@ -7,6 +7,7 @@ use std::time::Duration;
 use indicatif::ProgressFinish;
 use protocol::api::{BATCH_ITEMS_MAX, BatchItem, BatchResults, RESULT_IDS_MAX, ReadResults};
 use protocol::{ExecutionId, Space};
+use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 use support::Backoff;
 use tokio::time::{Instant, sleep_until};
@@ -175,6 +176,16 @@ impl<'a> Window<'a> {
         if !response.status.is_success() {
             let mut rejection = failure(self.options, &self.function.id, &response);
             rejection.message = with_line(&rejection.message, &lines);
+            // A large payload is sent alone, and need not stop the other jobs.
+            if response.status == StatusCode::PAYLOAD_TOO_LARGE
+                && lines.len() == 1
+                && let Some(job) = self.jobs.iter_mut().find(|job| job.item().is_some())
+            {
+                let output =
+                    Output::new(job.line, None, Err(rejection.message), self.options.json)?;
+                job.state = JobState::Finished(output);
+                return Ok(());
+            }
             return Err(rejection);
         }
         let BatchResults { results } = response.json()?;

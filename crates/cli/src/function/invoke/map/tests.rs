@@ -137,6 +137,21 @@ fn large_result_is_downloaded_before_its_turn() {
 }
 
 #[test]
+fn oversized_payload_fails_only_its_line() {
+    let responses = [
+        (
+            "413 Payload Too Large",
+            r#"{"error":"too large"}"#.to_owned(),
+        ),
+        ("202 Accepted", accepted(&[2])),
+        ("200 OK", finished(&[2])),
+    ];
+    let (outcome, _) = run_batch(2, "--in-flight 1", &responses);
+    assert_eq!((outcome.code, outcome.out.as_str()), (1, "null\n20\n"));
+    assert!(outcome.err.contains("line 1: too large"), "{outcome:?}");
+}
+
+#[test]
 fn large_payloads_are_split_over_requests() {
     let job = |(line, bytes): (usize, usize)| {
         let payload = serde_json::value::to_raw_value(&"x".repeat(bytes)).ok();

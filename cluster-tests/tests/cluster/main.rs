@@ -27,6 +27,7 @@ mod events;
 mod executions;
 mod hostile;
 mod jobs;
+mod large_jobs;
 mod limits;
 mod logs;
 mod machine_repairs;

@@ -11,6 +11,8 @@ use cluster_tests::{
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use crate::executions;
+
 const WAIT_MAX: Duration = Duration::from_mins(1);
 
 fn builder() -> Builder {
@@ -105,6 +107,14 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
     submit(&node, 0).await;
     let second = submit(&node, 0).await;
     let delayed = submit(&node, 86_400).await;
+    original
+        .register(&Record::command("echo", ["cat"]).stdio())
+        .await;
+    // Only the result is too large for the store.
+    let large = json!(["x".repeat(20_000)]);
+    let body = json!({"function_name": "echo", "payload": large});
+    let finished = executions::submit(&node, None, &body).await;
+    let finished = executions::reaches(&node, &finished, "succeeded").await;
     let backups = original.dir().join("backups").display().to_string();
     let printed = back_up(&node, &["schedule", &backups]);
     let (_, rest) = printed.split_once("recovery key: ").expect(&printed);
@@ -136,7 +146,7 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
         "{printed}"
     );
     let (is_ok, printed) = recover(&backups, &dir, &["--drill", &key]);
-    assert!(is_ok && printed.contains("1 code files"), "{printed}");
+    assert!(is_ok && printed.contains("2 code files"), "{printed}");
     let copy = start(&spare, &dir).await;
     assert!(copy.knows("password").await);
     assert!(copy.invoke("password", json!({})).await.status >= 500);
@@ -169,6 +179,8 @@ async fn running_single_node_is_restored_with_secrets_code_and_waiting_events() 
     })
     .await;
     assert_eq!(status(&restored, &delayed).await, "queued");
+    let url = finished["result"]["url"].as_str().unwrap();
+    assert_eq!(restored.config(Method::GET, url, None).await.json(), large);
 }
 
 #[test]

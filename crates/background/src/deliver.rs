@@ -414,8 +414,11 @@ impl DeliveryInvoker {
             Destination::Function(..) => {
                 let executions = self.emitter.executions();
                 let mut event = notice.event;
-                if let Some(blob) = &notice.blob {
-                    event.data = Box::pin(whole::load(executions, &leased.delivery, blob)).await?;
+                if let Some(blob) = &notice.blob
+                    && let Some(data) =
+                        Box::pin(whole::load(executions, &leased.delivery, blob)).await?
+                {
+                    event.data = data;
                 }
                 self.call_and_notify(attempt, event, None).await?;
                 if let Some(blob) = &notice.blob {

@@ -84,13 +84,24 @@ impl Queues {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn start(settings: &Settings, node: Arc<dyn Node>, hooks: Option<Arc<dyn Hooks>>) -> Self {
+        let store = Arc::new(MemoryStore::new());
+        let executions = Executions::new(store, settings.executions.clone(), "n1".into());
+        Self::start_with(settings, node, hooks, executions)
+    }
+
+    /// Like [`Queues::start`], with these records of executions.
+    pub(crate) fn start_with(
+        settings: &Settings,
+        node: Arc<dyn Node>,
+        hooks: Option<Arc<dyn Hooks>>,
+        executions: Executions,
+    ) -> Self {
         let posts = Arc::new(Posts::default());
         let destinations = Destinations {
             settings: settings.destinations.clone(),
             post: Arc::clone(&posts) as Arc<dyn WebhookSender>,
             messages: Arc::clone(&posts) as Arc<dyn MessageSender>,
         };
-        let executions = settings.executions.clone();
         let settings = &settings.queue;
         let queue = |len_max| {
             let limits = memory::Limits {
@@ -104,7 +115,6 @@ impl Queues {
         };
         let custom = queue(settings.len_max);
         let system = queue(settings.system_len_max);
-        let executions = Executions::new(Arc::new(MemoryStore::new()), executions, "n1".into());
         let emitter = Emitter::new(
             node,
             executions,

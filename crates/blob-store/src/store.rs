@@ -112,7 +112,7 @@ impl Packages {
             trees: Directory::new(args.dir.join("trees")),
             blobs: Directory::new(args.dir.join(BLOBS)),
             manifests: Directory::new(args.dir.join("manifests")),
-            jobs: jobs::LocalJobBlobs::new(args.dir.join(JOBS)),
+            jobs: jobs::LocalJobBlobs::new(args.dir.join(JOBS), Arc::clone(&args.store)),
             runtime: OnceLock::new(),
             blob_fetches: Semaphore::new(TRANSFERS_MAX),
             exports: Semaphore::new(TRANSFERS_MAX),

@@ -1,12 +1,112 @@
-//! Checks and unpacks an archive without a store, for the fuzzer.
+//! A blob store for the tests of other crates, and functions that let the fuzzer check and unpack an archive without one.
 
 use std::io::Cursor;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
+use boxed_async::boxed_async;
 use bytes::Bytes;
 use config::settings::PackagesSettings;
+use peer_requests::{Node, Peers, Transport};
+use protocol::{NodeId, Space};
+use store::Store;
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
-use crate::{CheckedArchive, Error, archive};
+use crate::{Args, CheckedArchive, Error, ObjectStore, Packages, archive};
+
+/// The blob store of a node without peers or a bucket, in a temporary directory.
+#[derive(Debug)]
+pub struct SingleNode {
+    pub packages: Packages,
+    dir: TempDir,
+    _maintenance: JoinSet<()>,
+}
+
+#[derive(Debug)]
+struct NoNetwork;
+
+impl SingleNode {
+    /// Opens the store, and starts its maintenance.
+    ///
+    /// # Panics
+    /// Panics outside a tokio runtime, or if the directory cannot be created.
+    pub fn start(store: Arc<dyn Store>) -> Self {
+        let dir = TempDir::new().expect("a temporary directory can be created");
+        let packages = Packages::new(Args {
+            settings: PackagesSettings::default(),
+            blob_bytes_max: u64::MAX,
+            disk_reserve_bytes: Some(0),
+            dir: dir.path().to_owned(),
+            cluster: "test".to_owned(),
+            store,
+            peers: Peers::new(Arc::new(NoNetwork)),
+            objects: Arc::new(NoNetwork),
+            tasks: TaskTracker::new(),
+            stop: CancellationToken::new(),
+        });
+        let mut maintenance = JoinSet::new();
+        maintenance.spawn(packages.clone().run_maintenance());
+        Self {
+            packages,
+            dir,
+            _maintenance: maintenance,
+        }
+    }
+
+    /// The files of the job blobs.
+    pub fn job_files(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(self.dir.path().join("jobs"));
+        let entries = entries.into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).collect()
+    }
+}
+
+#[boxed_async]
+impl Transport for NoNetwork {
+    fn nodes(&self) -> Vec<Node> {
+        Vec::new()
+    }
+
+    async fn send(
+        &self,
+        node: &NodeId,
+        _: Bytes,
+        _: Duration,
+    ) -> Result<Bytes, peer_requests::Error> {
+        let node = node.to_string();
+        Err(peer_requests::Error::Down { node })
+    }
+}
+
+#[boxed_async]
+impl ObjectStore for NoNetwork {
+    async fn get(
+        &self,
+        _: Option<&Space>,
+        _: &str,
+        _: &str,
+        _: Option<&str>,
+        _: u64,
+    ) -> Result<Bytes, Error> {
+        Err(no_bucket())
+    }
+
+    async fn put(&self, _: &str, _: &str, _: Bytes) -> Result<(), Error> {
+        Err(no_bucket())
+    }
+
+    async fn delete(&self, _: &str, _: &str) -> Result<(), Error> {
+        Err(no_bucket())
+    }
+}
+
+fn no_bucket() -> Error {
+    Error::Unavailable("there is no bucket".to_owned())
+}
 
 /// Checks an archive as an upload does.
 ///

@@ -96,8 +96,6 @@ pub(super) async fn run(
     let delivery = &*attempt.leased.delivery;
     let mut submitted = read(delivery)?;
     let executions = emitter.executions();
-    // A result is always stored, so the job waits here if its space has no storage for it.
-    executions.check_output_capacity(&delivery.space)?;
     let prepared = executions.prepare(
         &delivery.space,
         id,
@@ -120,6 +118,8 @@ pub(super) async fn run(
         BeginOutcome::Obsolete => return Box::pin(skip(executions, delivery, id)).await,
     };
     check_reserved(function)?;
+    // A result is always stored, so the job waits here if its space has no storage for it.
+    executions.check_output_capacity(&delivery.space)?;
     executions.load_payload(&mut submitted).await?;
     let request = request(emitter, (delivery, id), &mut submitted, function);
     if let Ok(request) = &request

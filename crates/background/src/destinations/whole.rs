@@ -9,7 +9,7 @@ use protocol::api::ExecutionResult;
 use protocol::destination::InvocationEnded;
 use protocol::event::Payload;
 use protocol::function::Provider;
-use protocol::{Failure, Function};
+use protocol::{ErrorCode, Failure, Function};
 use queue::Delivery;
 use support::clock::now_ms;
 
@@ -74,12 +74,13 @@ impl WholeData {
     }
 }
 
-/// Reads the data of a notification that is about to be delivered.
+/// Reads the data of a notification that is about to be delivered. Returns `None` if the blob has been deleted, which
+/// happens if a node died after delivering the notification. The repeated one then keeps its truncated data.
 pub(crate) async fn load(
     executions: &Executions,
     delivery: &Delivery,
     blob: &JobBlob,
-) -> Result<Payload, Failure> {
+) -> Result<Option<Payload>, Failure> {
     // A dead letter can be redriven any number of times.
     if delivery.is_redriven
         && let Some(storage) = executions.blob_storage()
@@ -91,7 +92,14 @@ pub(crate) async fn load(
         let renewed = executions.store().try_commit(renewal).await;
         renewed.map_err(|error| requeue(&error))?;
     }
-    Ok(Payload::Json(executions.load_blob(blob).await?))
+    match executions.load_blob(blob).await {
+        Ok(json) => Ok(Some(Payload::Json(json))),
+        Err(failure) if failure.code == ErrorCode::Internal => {
+            tracing::warn!(delivery = %delivery.id, error = %failure, "notification delivered with truncated data");
+            Ok(None)
+        }
+        Err(failure) => Err(failure),
+    }
 }
 
 /// How much data a function can receive. A notification that it rejects would be worse than a truncated one.

@@ -140,8 +140,8 @@ impl BlobStorage {
     /// Reads the blob of a delivery.
     ///
     /// # Errors
-    /// Postpones the delivery without using an attempt, because a node that is down may have a copy. The failure is
-    /// permanent only if the blob has been deleted.
+    /// Postpones the delivery without using an attempt, because a node that is down may have a copy. If the blob has
+    /// been deleted, the failure has the code [`ErrorCode::Internal`], which is permanent.
     pub(crate) async fn load(&self, blob: &JobBlob) -> Result<Bytes, Failure> {
         let error = match self.blobs.get(blob).await {
             Ok(content) => return Ok(content),
@@ -224,7 +224,8 @@ impl SpaceBudget {
 
     fn rejection(self, space: &Space) -> Failure {
         overloaded(format!(
-            "space {space} uses {} of the {} bytes that it may use for large payloads and results (executions.blobs_bytes_max)",
+            "space {space} uses {} of the {} bytes that it may use for large payloads and results (executions.blobs_bytes_max); \
+             payloads are freed when their jobs succeed, and results after 10 minutes at the earliest",
             self.usage.bytes(),
             self.share
         ))

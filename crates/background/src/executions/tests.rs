@@ -15,6 +15,7 @@ use super::sweep::SweepReport;
 use super::*;
 
 mod attempts;
+mod blobs;
 mod cancel;
 mod delayed;
 mod failed;

@@ -15,7 +15,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::RwLock;
 use peer_requests::Problem;
 use protocol::{ExecutionId, NodeId, Space};
-use store::{Store, Transaction};
+use store::{GroupCommit, Store, Transaction};
 use support::clock;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -37,6 +37,9 @@ const COPY_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How many copies a node makes for its peers at once. Each holds its blob in memory.
 const COPIES_MAX: usize = 16;
+
+/// How many new blobs a node writes at once. Thousands of jobs can finish together, and would flood its peers.
+const WRITES_MAX: usize = 32;
 
 /// The blobs of the cluster's jobs; cheap to clone. [`Packages::run_maintenance`] keeps their usage current.
 #[derive(Debug, Clone)]
@@ -61,16 +64,20 @@ pub(super) struct LocalJobBlobs {
     /// Set if a blob may have too few copies although no peer was lost.
     needs_replication: AtomicBool,
     copies: Semaphore,
+    writes: Semaphore,
+    commits: GroupCommit,
 }
 
 impl LocalJobBlobs {
-    pub(super) fn new(dir: PathBuf) -> Self {
+    pub(super) fn new(dir: PathBuf, store: Arc<dyn Store>) -> Self {
         Self {
             files: Directory::new(dir),
             index: RwLock::default(),
             disk_bytes_max: AtomicU64::new(u64::MAX),
             needs_replication: AtomicBool::new(false),
             copies: Semaphore::new(COPIES_MAX),
+            writes: Semaphore::new(WRITES_MAX),
+            commits: GroupCommit::new(store),
         }
     }
 
@@ -98,6 +105,7 @@ impl JobBlobs {
         content: Bytes,
         durability: Durability,
     ) -> Result<JobBlobRecord, Error> {
+        let _permit = self.local().writes.acquire().await;
         let size = content.len() as u64;
         let hashed = content.clone();
         let sha256 = self.0.blocking(move |_| Ok(digest(&hashed[..])?)).await?;
@@ -112,7 +120,7 @@ impl JobBlobs {
             preconditions: Vec::new(),
             writes: vec![blob.set_state(BlobState::Uploading)],
         };
-        let revision = self.store().commit(announcement).await?;
+        let revision = self.local().commits.commit(announcement).await?;
         let record = JobBlobRecord {
             since_ms: blob.created_at_ms(),
             blob,

@@ -20,6 +20,7 @@ use crate::archive::tests::zip;
 use crate::unused::UnusedSince;
 
 mod code;
+mod jobs;
 mod stored_images;
 
 /// What one node reaches. A peer that is `None` counts as alive, but does not answer.

@@ -35,6 +35,12 @@ fn files(node: &Node) -> usize {
     entries.map_or(0, Iterator::count)
 }
 
+/// The records of job blobs in etcd, as keys and values.
+async fn records(sandbox: &Sandbox) -> Vec<(String, String)> {
+    let prefix = format!("hearth/{}/job-blobs/", sandbox.id());
+    sandbox.etcd().get_all(&prefix).await
+}
+
 async fn assert_result(node: &Node, id: &str, expected: &Value) {
     let execution = reaches(node, id, "succeeded").await;
     let url = execution["result"]["url"].as_str().unwrap();
@@ -98,10 +104,10 @@ async fn large_jobs_run_with_etcd_and_survive_the_node_that_accepted_them() {
     let id = submit(&first, None, &body).await;
     first.kill9();
     assert_result(&third, &id, &expected).await;
-    let records = sandbox.etcd().get_all("").await;
-    let in_use = records.iter().filter(|(key, value)| {
-        key.contains("job-blobs/") && (value.contains("payload") || value.contains("result"))
-    });
+    let records = records(&sandbox).await;
+    let in_use = records
+        .iter()
+        .filter(|(_, value)| !value.contains("released"));
     let in_use = Vec::from_iter(in_use.map(|(key, _)| key.rsplit('/').next().unwrap()));
     // The waiting job's payload, and eight results.
     assert_eq!(in_use.len(), 9);
@@ -269,7 +275,8 @@ async fn is_result_stored(nodes: &[Node], id: &str, number: usize) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_large_jobs_with_kills_retries_and_cancels_lose_and_leave_no_blob() {
     const ROUNDS: usize = 10;
-    let jobs = std::env::var("HEARTH_TEST_JOBS").map_or(10_000, |jobs| jobs.parse().unwrap());
+    let jobs: usize =
+        std::env::var("HEARTH_TEST_JOBS").map_or(10_000, |jobs| jobs.parse().unwrap());
     let sandbox = Sandbox::builder()
         .env("HEARTH_EXECUTIONS__KEEP_AGE_MAX", "60s")
         .env("HEARTH_EXECUTIONS__SWEEP_INTERVAL", "5s")
@@ -322,8 +329,8 @@ async fn long_large_jobs_with_kills_retries_and_cancels_lose_and_leave_no_blob()
         if on_disk > 0 {
             return Err(format!("{on_disk} files"));
         }
-        let records = sandbox.etcd().get_all("").await;
-        match records.iter().find(|(key, _)| key.contains("job-blobs/")) {
+        let records = records(&sandbox).await;
+        match records.first() {
             Some((_, record)) => Err(record.clone()),
             None => Ok(()),
         }

@@ -18,7 +18,7 @@ section! {
         /// notification becomes a dead letter.
         pub depth_max: u32 = 8,
         /// Maximum size of the payload and of the result in a notification, at most 64 KiB each. Larger values are
-        /// truncated.
+        /// truncated, unless the destination is a function.
         #[serde(with = "size")]
         pub value_max: ByteSize = ByteSize::kib(16),
         /// Time limit for a destination URL to respond.

@@ -31,12 +31,12 @@ section! {
         /// Maximum number of layer versions in a space.
         pub layer_versions_max: usize = 10_000,
         /// Number of nodes that must store an archive before its deployment succeeds, capped at the number of live
-        /// nodes. The other nodes copy it afterwards.
+        /// nodes. The other nodes copy it afterwards. Also the number of copies of a job's large payload or result.
         pub copies_min: usize = 2,
         /// S3 bucket that stores large archives instead of the nodes, using the endpoint and credentials in `[aws]`.
         /// Must be the same on all nodes.
         pub bucket: Option<String> = None,
-        /// Minimum size of archives that are stored in `packages.bucket`.
+        /// Minimum size of archives, and of payloads and results of jobs, that are stored in `packages.bucket`.
         #[serde(with = "size")]
         pub bucket_size_min: ByteSize = ByteSize::mib(10),
         /// Time limit for copying an archive from or to peers, and time for which the upload of a client may stall.

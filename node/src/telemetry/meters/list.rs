@@ -503,6 +503,16 @@ pub const METERS: &[Meter] = &[
         &[],
         "requests for executions that got their response without waiting, because too many requests were waiting already",
     ),
+    gauge(
+        "hearth_job_blob_bytes",
+        &[("kind", &["payload", "result", "notification"])],
+        "size of the large payloads, results and notifications of jobs in the whole cluster, without further copies; updated every `executions.sweep_interval`",
+    ),
+    gauge(
+        "hearth_job_blob_limit_bytes",
+        &[],
+        "`executions.blobs_bytes_max`, or the lower limit that this node's disk allows",
+    ),
     counter(
         "hearth_workflows_total",
         &[(

@@ -117,12 +117,15 @@ async fn payload_needs_a_second_copy_but_result_gets_it_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn payload_goes_to_another_peer_if_one_does_not_respond() {
-    let [node, peer] = connected(&PackagesSettings::default());
-    for _ in 0..5 {
-        node.connect(None);
+async fn payload_goes_to_another_peer_if_the_first_is_slow() {
+    let [node, slow, fast] = connected(&PackagesSettings::default());
+    node.connect(None);
+    *slow.network.delay.lock() = Some(Duration::from_mins(1));
+    let started = Instant::now();
+    for _ in 0..10 {
+        assert!(fast.has(&node.payload().await));
     }
-    assert!(peer.has(&node.payload().await));
+    assert!(started.elapsed() < Duration::from_secs(30));
 }
 
 #[tokio::test(start_paused = true)]

@@ -102,10 +102,7 @@ pub(super) async fn run(
         submitted.fencing_token,
         attempts_max(attempt),
     );
-    let mut run = match prepared.await.map_err(|error| match error {
-        Error::Failed(failure) => failure,
-        error => record_failure(&error, Effect::Refused),
-    })? {
+    let mut run = match prepared.await.map_err(requeue_failure)? {
         BeginOutcome::Run(run) => run,
         BeginOutcome::Exhausted(used) => {
             return Err(attempts_exhausted(used, attempts_max(attempt)));
@@ -171,10 +168,15 @@ pub(super) async fn run(
     if let (Some(memory), Ok(completed)) = (memory, &outcome) {
         memory.record_result(delivery, completed.reply.body.expect_whole().len());
     }
-    match outcome {
+    let completion = match outcome {
         Ok(completed) => succeed(emitter, &gate, &submitted, completed).await,
         Err(failed) => fail(&gate, *failed).await,
+    };
+    // A cancellation may have arrived while the outcome was being stored.
+    if completion.is_err() && run.is_cancelled() {
+        return Box::pin(finish_cancel(emitter, &delivery.space, id, &submitted)).await;
     }
+    completion
 }
 
 /// Whether a run was cancelled. The node with its instance may have learned that before this one.
@@ -191,7 +193,7 @@ async fn finish_cancel(
     submitted: &QueuedInvocation,
 ) -> Result<Completion, Failure> {
     let finished = emitter.executions().finish_cancel(space, id).await;
-    let notification = finished.map_err(|error| record_failure(&error, Effect::Refused))?;
+    let notification = finished.map_err(requeue_failure)?;
     if let Some(notification) = notification {
         notify(emitter, notification, submitted, None).await?;
     }
@@ -485,6 +487,14 @@ pub(super) fn qualifier(delivery: &Delivery) -> Option<Qualifier> {
 
 fn read(delivery: &Delivery) -> Result<QueuedInvocation, Failure> {
     content::decode(delivery, "invocation")
+}
+
+/// The failure for the queue when an update of the record fails while nothing is running.
+fn requeue_failure(error: Error) -> Failure {
+    match error {
+        Error::Failed(failure) => failure,
+        error => record_failure(&error, Effect::Refused),
+    }
 }
 
 /// The failure for the queue when the store is unreachable, or the record is damaged. Only the latter is permanent.

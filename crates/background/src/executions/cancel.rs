@@ -14,8 +14,8 @@ use queue::DeliveryId;
 use store::{Change, Follower, WatchEvent, Write};
 
 use super::{
-    CANCELLED, Error, Executions, PendingNotification, Record, count, delivery_id, end, not_found,
-    now_ms,
+    CANCELLED, Error, Executions, PendingNotification, Record, concurrent_change, count,
+    delivery_id, end, not_found, now_ms,
 };
 
 /// What a key below `cancelled/` asks for, besides stopping the execution's run.
@@ -70,11 +70,12 @@ impl Executions {
         Ok((execution, notification))
     }
 
-    /// Marks a job as cancelled after its run has ended, and returns its pending notification. Does nothing unless the
-    /// job's cancellation waits for that.
+    /// Marks a job as cancelled after its run has ended, and returns its pending notification. Does nothing if the job has
+    /// already finished.
     ///
     /// # Errors
-    /// Fails if the store is unavailable for longer than `executions.record_timeout`.
+    /// Fails if the job was not cancelled, so that its delivery is kept, or if the store is unavailable for longer than
+    /// `executions.record_timeout`.
     pub(crate) async fn finish_cancel(
         &self,
         space: &Space,
@@ -84,11 +85,16 @@ impl Executions {
             let is_cancelling = record.execution.is_cancelling();
             is_cancelling.then(|| record.end_cancelled(now_ms()))
         });
-        let Some((record, true)) = changed.await? else {
-            return Ok(None);
-        };
-        count(Status::Cancelled);
-        Ok(record.pending_notification())
+        match changed.await? {
+            Some((record, true)) => {
+                count(Status::Cancelled);
+                Ok(record.pending_notification())
+            }
+            Some((record, false)) if !record.execution.status.is_end() => {
+                Err(concurrent_change().into())
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Applies the cancellations of all nodes to this one. Never returns.
@@ -124,7 +130,7 @@ impl Executions {
         let is_held_here = self.stop_here(id);
         match mark {
             Mark::Remove(fencing_token) => {
-                self.remove_waiting(delivery_id(id, fencing_token)).await
+                self.remove_waiting(delivery_id(id, fencing_token)).await;
             }
             Mark::Stop(_) if is_held_here => {}
             Mark::Stop(space) => {

@@ -124,3 +124,11 @@ async fn restarted_node_completes_the_cancellation_of_its_lost_run() {
     .await;
     assert_eq!(cluster.get(id).await.0.status, Status::Cancelled);
 }
+
+#[tokio::test(start_paused = true)]
+async fn stop_of_a_job_that_was_not_cancelled_keeps_its_delivery() {
+    let (cluster, _, run) = running_job().await;
+    let finished = cluster.nodes[0].finish_cancel(&cluster.space, run.id());
+    assert_eq!(finished.await.unwrap_err().code(), ErrorCode::Overloaded);
+    assert_eq!(cluster.get(run.id()).await.0.status, Status::Running);
+}

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy
 import onnxruntime
-from tokenizers import Tokenizer
+from tokenizers import CompiledTokenizer, Tokenizer, Truncation
 
 REPOSITORY = "Xenova/all-MiniLM-L6-v2"
 DIRECTORY = Path(__file__).with_name(".model")
@@ -16,10 +16,8 @@ TOKENS_MAX = 256
 
 
 @cache
-def load() -> tuple[Tokenizer, onnxruntime.InferenceSession]:
-    tokenizer = Tokenizer.from_file(str(DIRECTORY / "tokenizer.json"))
-    tokenizer.no_padding()
-    tokenizer.enable_truncation(TOKENS_MAX)
+def load() -> tuple[CompiledTokenizer, onnxruntime.InferenceSession]:
+    tokenizer = Tokenizer.from_file(str(DIRECTORY / "tokenizer.json")).compile()
     options = onnxruntime.SessionOptions()
     # Hearth uses more cores by starting more instances.
     options.intra_op_num_threads = 1
@@ -29,7 +27,7 @@ def load() -> tuple[Tokenizer, onnxruntime.InferenceSession]:
 def embed(text: str) -> numpy.ndarray:
     """Returns the mean of the tokens' vectors, scaled to length 1."""
     tokenizer, session = load()
-    ids = numpy.array([tokenizer.encode(text).ids], numpy.int64)
+    ids = numpy.array([tokenizer.encode(text, padding=None, truncation=Truncation(TOKENS_MAX)).ids], numpy.int64)
     inputs = {"input_ids": ids, "attention_mask": numpy.ones_like(ids), "token_type_ids": numpy.zeros_like(ids)}
     vector: numpy.ndarray = session.run(["last_hidden_state"], inputs)[0][0].mean(axis=0)
     vector /= numpy.linalg.norm(vector)

@@ -71,11 +71,11 @@ pub(crate) async fn fetch_or_print<T: DeserializeOwned>(
 
 /// Requests a report about the cluster. With `--space`, or if the user is not an admin, requests the report about the
 /// selected space instead, and returns that space too.
-pub(crate) async fn cluster_or_space<'a, T>(
-    options: &'a Options,
+pub(crate) async fn cluster_or_space<T>(
+    options: &Options,
     of_cluster: Call<T>,
     of_space: Call<T>,
-) -> Result<(ApiResponse, Option<&'a Space>), Failure> {
+) -> Result<(ApiResponse, Option<&Space>), Failure> {
     let api = Api::config(options)?;
     if options.explicit_space().is_none() {
         let response = api.call(of_cluster).await?;

@@ -151,6 +151,10 @@ class Context:
     def __post_init__(self) -> None:
         self._writer: _ProgressWriter | None = None
 
+    def __getstate__(self) -> dict[str, Any]:
+        """A copy, such as one in another process, cannot store progress."""
+        return {**vars(self), "_writer": None}
+
     def progress(self, value: Any) -> None:
         """Reports a job's progress as a JSON value of up to 4 KiB. It returns at once, and the newest value is stored every second."""
         body = _encode(value)

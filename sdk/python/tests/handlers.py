@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import logging
+import pickle
 import sys
 import time
 
@@ -36,6 +37,7 @@ def blocking(payload, context):
         case "progress":
             for done in range(context.last_progress or 0, 1000):
                 context.progress(done + 1)
+            pickle.dumps(context)
             raise ValueError("after the progress")
         case "log":
             print("one", "line", end="")

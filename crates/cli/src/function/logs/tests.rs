@@ -348,7 +348,7 @@ fn following_a_space_prints_new_lines() {
 
 #[test]
 fn lines_that_may_belong_to_other_calls_cause_a_warning() {
-    let stored = lines(&[(1, "n1", "a")]);
+    let stored = lines(&[(1, "n1", "a")]).replace('{', r#"{"invocations":["i1","i2"],"#);
     let server = Server::new(&[("200 OK", &["x-hearth-overlapping: true"], &stored)]);
     let outcome = server.run("logs hello --invocation i1 --json");
     check_ok(&outcome, &stored);

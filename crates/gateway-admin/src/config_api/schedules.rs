@@ -8,7 +8,7 @@ use background::{emit, event_keys};
 use catalog::progress::Progress;
 use catalog::{Catalog, Versioned};
 use gateway_core::executions::idempotency_key;
-use gateway_core::{Error, GatewayState, PathParams};
+use gateway_core::{AuditNote, Error, GatewayState, PathParams};
 use http::{HeaderMap, StatusCode};
 use protocol::api::{Errors, FiredSlot, Schedule, ScheduleRun, Schedules};
 use protocol::event::rfc3339;
@@ -96,6 +96,7 @@ pub(super) async fn run(
     State(shared): State<Arc<GatewayState>>,
     PathParams((space, id)): PathParams<(String, String)>,
     fields: HeaderMap,
+    note: AuditNote,
 ) -> Result<(StatusCode, JsonLine<ScheduleRun>), Error> {
     let key = idempotency_key(&fields)?;
     if shared.closing.is_cancelled() {
@@ -109,6 +110,8 @@ pub(super) async fn run(
         event_keys::Error::NotEmitted(emit::Error::Failed(failure)) => Error::from(failure),
         other => Error::key_reused(&other),
     })?;
+    note.detail("event", &started.event_id);
+    note.detail("alreadyStarted", started.already_started.then_some(true));
     Ok((StatusCode::ACCEPTED, JsonLine(started)))
 }
 

@@ -10,7 +10,7 @@ import * as http from "node:http";
 import * as https from "node:https";
 import { unescape } from "node:querystring";
 import { buffer } from "node:stream/consumers";
-import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import { unzipSync } from "node:zlib";
 
@@ -528,6 +528,8 @@ class Pool {
   #prefix;
   #protocol;
   #agent;
+  // The agent's own idle timeout costs more CPU time, and does not fire while the event loop is busy.
+  #expiresAt = new WeakMap();
 
   static of(url) {
     if (!Pool.#all.has(url)) Pool.#all.set(url, new Pool(url));
@@ -540,7 +542,7 @@ class Pool {
     this.#hostname = this.#url.hostname.replace(/[[\]]/g, "");
     this.#prefix = this.#url.pathname.replace(/\/+$/, "");
     this.#protocol = this.#url.protocol === "https:" ? https : http;
-    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: IDLE_TIMEOUT_MS });
+    this.#agent = new this.#protocol.Agent({ keepAlive: true });
   }
 
   /** Sends a request once. If a connection fails after that, nobody can tell whether the request arrived. */
@@ -579,7 +581,9 @@ class Pool {
       };
       const write = () => {
         if (state !== "connecting") return;
-        if (!request.socket?.writable || request.socket.readableEnded) return fail("the connection was closed");
+        const socket = request.socket;
+        const isExpired = request.reusedSocket && !remaining(this.#expiresAt.get(socket) ?? 0);
+        if (isExpired || !socket.writable || socket.readableEnded) return fail("the connection was closed");
         state = "sent";
         clearTimeout(connectTimer);
         request.end(body);
@@ -587,7 +591,7 @@ class Pool {
       const timer = setTimeout(fail, Math.min(timeoutMs, TIMER_MS_MAX), "the timeout expired", "timeout");
       request.on("error", fail).on("socket", (socket) => {
         // If the event loop was busy, it has not noticed that the server closed the connection. It polls between two turns.
-        if (request.reusedSocket) return void nextTurn().then(nextTurn).then(write);
+        if (request.reusedSocket) return void setImmediate(() => setImmediate(write));
         connectTimer = setTimeout(fail, CONNECT_TIMEOUT_MS, "the timeout expired");
         socket.once(this.#protocol === https ? "secureConnect" : "connect", write);
       });
@@ -596,6 +600,7 @@ class Pool {
         response.on("error", fail).on("data", (chunk) => chunks.push(chunk));
         response.on("end", () => {
           settle();
+          this.#expiresAt.set(request.socket, after(IDLE_TIMEOUT_MS));
           resolve({ status: response.statusCode, headers: response.headers, body: Buffer.concat(chunks) });
         });
       });

@@ -11,7 +11,7 @@ import * as https from "node:https";
 import type { Socket } from "node:net";
 import { unescape } from "node:querystring";
 import { buffer } from "node:stream/consumers";
-import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import { unzipSync } from "node:zlib";
 
@@ -641,6 +641,8 @@ class Pool {
   readonly #prefix: string;
   readonly #protocol: typeof http | typeof https;
   readonly #agent: http.Agent;
+  // The agent's own idle timeout costs more CPU time, and does not fire while the event loop is busy.
+  readonly #expiresAt = new WeakMap<Socket, number>();
 
   static of(url: string): Pool {
     if (!Pool.#all.has(url)) Pool.#all.set(url, new Pool(url));
@@ -653,7 +655,7 @@ class Pool {
     this.#hostname = this.#url.hostname.replace(/[[\]]/g, "");
     this.#prefix = this.#url.pathname.replace(/\/+$/, "");
     this.#protocol = this.#url.protocol === "https:" ? https : http;
-    this.#agent = new this.#protocol.Agent({ keepAlive: true, timeout: IDLE_TIMEOUT_MS });
+    this.#agent = new this.#protocol.Agent({ keepAlive: true });
   }
 
   /** Sends a request once. If a connection fails after that, nobody can tell whether the request arrived. */
@@ -692,7 +694,9 @@ class Pool {
       };
       const write = () => {
         if (state !== "connecting") return;
-        if (!request.socket?.writable || request.socket.readableEnded) return fail("the connection was closed");
+        const socket = request.socket!;
+        const isExpired = request.reusedSocket && !remaining(this.#expiresAt.get(socket) ?? 0);
+        if (isExpired || !socket.writable || socket.readableEnded) return fail("the connection was closed");
         state = "sent";
         clearTimeout(connectTimer);
         request.end(body);
@@ -700,7 +704,7 @@ class Pool {
       const timer = setTimeout(fail, Math.min(timeoutMs, TIMER_MS_MAX), "the timeout expired", "timeout");
       request.on("error", fail).on("socket", (socket: Socket) => {
         // If the event loop was busy, it has not noticed that the server closed the connection. It polls between two turns.
-        if (request.reusedSocket) return void nextTurn().then(nextTurn).then(write);
+        if (request.reusedSocket) return void setImmediate(() => setImmediate(write));
         connectTimer = setTimeout(fail, CONNECT_TIMEOUT_MS, "the timeout expired");
         socket.once(this.#protocol === https ? "secureConnect" : "connect", write);
       });
@@ -709,6 +713,7 @@ class Pool {
         response.on("error", fail).on("data", (chunk) => chunks.push(chunk));
         response.on("end", () => {
           settle();
+          this.#expiresAt.set(request.socket!, after(IDLE_TIMEOUT_MS));
           resolve({ status: response.statusCode!, headers: response.headers, body: Buffer.concat(chunks) });
         });
       });

@@ -9,11 +9,14 @@ import { DROP, ok, requests, script } from "./node.js";
 const echo = ({ body }) => ok({ result: JSON.parse(body).payload });
 const connections = () => new Set(requests.map(({ socket }) => socket)).size;
 
-test("calls share a connection", async () => {
-  script(echo, echo, echo);
+test("calls share a connection until it was idle for long", async (context) => {
+  script(echo, echo, echo, echo);
   const large = "é".repeat(1 << 20);
   assert.deepEqual([await hearth.invoke("f", 1), (await hearth.invoke("f", large)) === large, await hearth.invoke("f", 3)], [1, true, 3]);
   assert.equal(connections(), 1);
+  const now = performance.now.bind(performance);
+  context.mock.method(performance, "now", () => now() + 4001);
+  assert.deepEqual([await hearth.invoke("f", 4), connections()], [4, 2]);
 });
 
 // algesten/ureq#372: a connection was reused although the server had closed it.

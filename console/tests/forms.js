@@ -93,7 +93,7 @@ const EDITS = [
       const { version, weights, canary } = await stored(alias);
       await api('PUT', alias, { version, weights, canary, description: LARGE });
     },
-    expect: (other) => ({ ...other, version: 3 }),
+    expect: (other) => ({ ...other, version: 3, previous: { version: 1 } }),
   },
   {
     name: 'a space',
@@ -268,12 +268,9 @@ await step("a job's progress is shown, and its whole result is downloaded", asyn
   await button(page.locator('.card').filter({ hasText: /^\s*Result/ }), 'Download all').click();
   assert.equal(await text(await (await download).createReadStream()), JSON.stringify(payload));
 
-  await api('POST', `${SPACE}/functions`, record('slow', { DELAY_MS: '20000' }));
+  await api('POST', `${SPACE}/functions`, record('import', { PROGRESS: `{"row":${LARGE}}` }));
   await settle();
-  const running = await enqueue('slow');
-  await waitForExecution(running, 'running');
-  await api('PUT', `${SPACE}/executions/${running}/progress?attempt=1`, { row: large });
-  await visit(page, `executions/${running}`);
+  await visit(page, `executions/${await enqueue('import')}`);
   await see(main, `"row": ${LARGE}`);
 });
 

@@ -37,7 +37,7 @@ await api('POST', `${SPACE}/functions`, { ...record('invoice'), delivery: { conc
 await api('POST', `${SPACE}/subscriptions`, { event: 'placed', functionId: 'invoice' });
 await api('POST', `${SPACE}/functions/invoice/pause`);
 const schedule = `${SPACE}/schedules/nightly`;
-const nightly = { cron: '0 3 1 1 *', timeZone: 'Asia/Tokyo', eventType: 'tick', data, overlap: 'skip' };
+const nightly = { cron: '0 3 1 1 *', timeZone: 'Asia/Tokyo', functionId: 'invoice', data, overlap: 'skip' };
 await api('POST', `${SPACE}/schedules`, { scheduleId: 'nightly', ...nightly, metadata: { team: 'billing' } });
 const ada = await addUser('ada@example.com', 'admin');
 await settle();

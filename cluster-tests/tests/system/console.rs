@@ -66,7 +66,9 @@ async fn exclusive_console_signs_in_and_shows_foreign_text_as_text() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_console_changes_only_what_the_user_asked_for() {
-    println!("{}", run("saves.js", "etcd").await);
+    let sandbox = Sandbox::builder().nodes(1).auth_required().start().await;
+    let program = command("saves.js", &sandbox);
+    println!("{}", browser::printed_by("saves.js", program).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

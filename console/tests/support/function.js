@@ -11,6 +11,12 @@ if (DATABASE === 'db-missing') throw new Error('no such database');
 
 createServer(async (request, response) => {
   const payload = await text(request);
+  if (process.env.PROGRESS) {
+    const { 'x-hearth-invocation': id, 'x-hearth-attempt': attempt } = request.headers;
+    const url = `${process.env.HEARTH_URL}/v1/spaces/default/executions/${id}/progress?attempt=${attempt}`;
+    const headers = { authorization: `Bearer ${process.env.HEARTH_TOKEN}` };
+    await fetch(url, { method: 'PUT', headers, body: process.env.PROGRESS });
+  }
   const isBroken = DATABASE === 'db-old';
   console.log(`received ${payload}`);
   if (isBroken) console.error(`cannot connect to ${DATABASE}: connection refused`);

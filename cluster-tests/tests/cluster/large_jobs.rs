@@ -180,7 +180,7 @@ async fn large_jobs_run_on_one_node_and_dead_letters_keep_whole_results() {
     .await;
     let notification = std::fs::read(received.join("notification")).unwrap();
     let notification: Value = serde_json::from_slice(&notification).unwrap();
-    let output = notification["data"]["result"]["value"].as_str().unwrap();
+    let output = notification["result"]["value"].as_str().unwrap();
     assert!(serde_json::from_str::<Value>(output).unwrap() == expected);
 }
 

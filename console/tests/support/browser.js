@@ -65,6 +65,7 @@ export const link = (within, name) => within.getByRole('link', { name, exact: tr
 export async function submitDialog(page, opener, fields = {}) {
   await button(page, opener).click();
   const dialog = page.getByRole('dialog');
+  await dialog.getByText('Loading…').waitFor({ state: 'detached' });
   for (const [label, text] of Object.entries(fields)) await dialog.getByLabel(label).first().fill(text);
   await dialog.getByRole('button').first().click();
   await dialog.waitFor({ state: 'hidden' });

@@ -87,12 +87,8 @@ await step('the last hour survives a restart, which is not marked', async () => 
 });
 
 await step('delivered events leave the list of groups', async () => {
-  await api('POST', `${SPACE}/functions`, record('ledger'));
-  await api('POST', `${SPACE}/subscriptions`, {
-    event: 'booked',
-    functionId: 'ledger',
-    delivery: { concurrentPerGroup: 1 },
-  });
+  await api('POST', `${SPACE}/functions`, { ...record('ledger'), delivery: { concurrentPerGroup: 1 } });
+  await api('POST', `${SPACE}/subscriptions`, { event: 'booked', functionId: 'ledger' });
   await api('POST', `${SPACE}/functions/ledger/pause`);
   await settle();
   for (const id of ['first', 'second']) {

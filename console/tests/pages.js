@@ -128,6 +128,7 @@ await step('an application is rolled back, and its failed call leads to its logs
   await check('application', `${MARKUP}\\u202e`);
   await button(release(1), 'Roll back to this release').click();
   await see(page.getByRole('dialog'), 'version 2 → version 1');
+  await see(page.getByRole('dialog'), 'but not their files');
   await button(page.getByRole('dialog'), 'Roll back').click();
   await see(release(4), `${ada.email} · aaaa111 · restores release 1`);
   await see(release(4), /^live$/);

@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn each_line_passes_once() {
-        let cases: [(&str, &[&[u64]], &[u64]); 5] = [
+        type Times = &'static [u64];
+        let cases: [(&str, &[Times], Times); 5] = [
             ("whole replay", &[&[1, 2], &[1, 2, 3]], &[1, 2, 3]),
             ("one millisecond", &[&[2, 2], &[2, 2, 2]], &[2, 2, 2]),
             ("last line lost", &[&[1, 2], &[1, 5]], &[1, 2, 5]),

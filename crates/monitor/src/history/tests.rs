@@ -66,14 +66,14 @@ fn history_is_bounded_and_forgets_idle_functions() {
 
 #[test]
 fn restored_steps_add_to_those_of_this_process() {
-    let mut history = steady(10, 1, 1_000);
+    let mut history = steady(20, 1, 1_000);
     let mut earlier = Counts::of_failed_workflows(2);
     (earlier.calls, earlier.errors) = (50.0, 5.0);
     for at_ms in [START_MS - 600_000, START_MS] {
         history.restore(Some(key()), HistoryRange::Hour, at_ms, &earlier);
     }
     let series = &history.functions[&key()];
-    assert_eq!(series.last_hour(), (110, 10));
+    assert_eq!(series.last_hour(), (120, 10));
     assert_eq!(series.failed_workflows(), 4);
     assert_eq!(history.now(series).to_rates().calls_per_second, 1.0);
     assert_eq!(history.failing(), [key()]);

@@ -222,11 +222,19 @@ pub(crate) async fn notify(
         }
         queued => queued,
     };
-    if let (Err(_), Some(WholeData::Stored(blob))) = (&queued, &whole_data) {
-        // The next try stores the data again.
-        executions.release_blob(blob).await;
+    if let Err(failure) = queued {
+        // The next try stores the data again. If the queue may have this delivery, its blob must stay.
+        if failure.effect == Effect::Refused
+            && let Some(WholeData::Stored(blob)) = &whole_data
+        {
+            executions.release_blob(blob).await;
+        }
+        // A retry is safe even if the queue accepted the notification, because the ID is the same.
+        return Err(Failure {
+            effect: Effect::Refused,
+            ..failure
+        });
     }
-    queued?;
     let notifications = targets
         .into_iter()
         .map(|(reason, destination)| QueuedNotification {
@@ -236,6 +244,7 @@ pub(crate) async fn notify(
     Ok(notifications.collect())
 }
 
+/// Queues deliveries, and retries for `retry_for`. A failure has the effect `Refused` only if no try can have queued them.
 async fn enqueue(
     emitter: &Emitter,
     deliveries: Vec<Delivery>,
@@ -243,19 +252,19 @@ async fn enqueue(
 ) -> Result<(), Failure> {
     let until = Instant::now() + retry_for;
     let mut backoff = BACKOFF;
+    let mut effect = Effect::Refused;
     loop {
         let error = match emitter.queue().enqueue(deliveries.clone()).await {
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
+        let failure = Failure::from(&error);
+        if failure.effect != Effect::Refused {
+            effect = failure.effect;
+        }
         let pause = backoff.next_pause();
-        if error.code() == ErrorCode::PayloadTooLarge || Instant::now() + pause > until {
-            let failure = Failure::from(&error);
-            // A retry is safe even if the queue accepted the notification, because the ID is the same.
-            return Err(Failure {
-                effect: Effect::Refused,
-                ..failure
-            });
+        if failure.code == ErrorCode::PayloadTooLarge || Instant::now() + pause > until {
+            return Err(Failure { effect, ..failure });
         }
         tokio::time::sleep(pause).await;
     }

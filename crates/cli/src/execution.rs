@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use protocol::destination::Content;
-use protocol::execution::Status;
+use protocol::execution::{Attempt, Status};
 use protocol::time::unix_ms;
 use protocol::{Execution, ExecutionId, FunctionId, api};
 use reqwest::{Method, StatusCode};
@@ -385,6 +385,15 @@ async fn list(
     print_list(found, options, console)
 }
 
+/// The node that ran an attempt. While the attempt is running, its record has only the node that started it.
+fn shown_node(execution: &Execution, attempt: &Attempt) -> String {
+    if execution.status == Status::Running && attempt.ended_at_ms.is_none() {
+        format!("via {}", attempt.node)
+    } else {
+        attempt.node.clone()
+    }
+}
+
 /// Prints executions as JSON, or as a table if there are any.
 fn print_list(
     found: Vec<Execution>,
@@ -399,7 +408,8 @@ fn print_list(
         return Ok(());
     }
     let rows = found.into_iter().map(|execution| {
-        let node = execution.attempts.last().map(|last| last.node.clone());
+        let last = execution.attempts.last();
+        let node = last.map(|attempt| shown_node(&execution, attempt));
         let status = shown_status(&execution);
         let id = execution.id.to_string();
         let error = execution.last_error().map(|error| error.code.clone());

@@ -8,7 +8,8 @@ import { html } from '../../lib/html.js';
 /** @type {Column<Api['Attempt']>[]} */
 const COLUMNS = [
   { title: 'Started', cell: (row) => html`<${Time} at=${row.startedAtMs} />` },
-  { title: 'Node', cell: (row) => row.node },
+  // While an attempt is running, its record has only the node that started it.
+  { title: 'Node', cell: (row) => (row.endedAtMs ? row.node : `via ${row.node}`) },
   { title: 'Version', cell: (row) => row.version ?? '–' },
   { title: 'Error', kind: 'wide', cell: (row) => html`<${ErrorText} text=${row.error?.message} />` },
   {

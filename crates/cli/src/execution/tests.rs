@@ -152,7 +152,7 @@ fn show_prints_progress_attempts_and_phases() {
     let printed = Vec::from_iter(outcome.out.split_whitespace()).join(" ");
     for expected in [
         r#"progress: {"done":12,"id":12345678901234567890}"#,
-        "2 n2 1970-01-01T00:00:00Z - cold queue 1.5ms, run 20.0ms -",
+        "2 via n2 1970-01-01T00:00:00Z - cold queue 1.5ms, run 20.0ms -",
     ] {
         assert!(printed.contains(expected), "{expected}: {outcome:?}");
     }

@@ -8,7 +8,8 @@ use protocol::{Execution, ExecutionId, InvocationId};
 use reqwest::Method;
 
 use super::{
-    ExecutionContent, accept, delayed_until, format_time, request_execution, resume, shown_status,
+    ExecutionContent, accept, delayed_until, format_time, request_execution, resume, shown_node,
+    shown_status,
 };
 use crate::api::{Api, paths};
 use crate::calls::format_micros;
@@ -255,7 +256,7 @@ fn attempts(execution: &Execution) -> String {
         let phases = phases.map(|(name, micros)| format!("{name} {}", format_micros(micros)));
         [
             number.to_string(),
-            attempt.node.clone(),
+            shown_node(execution, attempt),
             format_time(attempt.started_at_ms),
             attempt.ended_at_ms.map_or_default(format_time),
             attempt

@@ -159,13 +159,16 @@ fn describe_waiting(report: &FunctionScaling) -> Option<String> {
     let instances = nodes.iter().flat_map(|node| &node.instances);
     let busy = instances.filter(|instance| instance.state == "busy");
     let max = report.max;
-    Some(if busy.count() >= max as usize {
+    let cause = if busy.count() >= max as usize {
         format!(
-            "{waiting}, because all instances are busy and scaling.max is {max}; raise scaling.max or limits.concurrency"
+            ", because all instances are busy and scaling.max is {max}; raise scaling.max or limits.concurrency"
         )
     } else {
-        format!("{waiting} for an instance to start or to become free")
-    })
+        " for an instance to start or to become free".to_owned()
+    };
+    Some(format!(
+        "{waiting}{cause}\nmore jobs may still be in the queue; `hearth top` counts those too"
+    ))
 }
 
 fn demand(nodes: &[NodeScaling], min: u32) -> Option<String> {

@@ -119,8 +119,8 @@ impl Operation {
 
     /// The status for a viewer of the named space; `None` if the operation only reads, or concerns the viewer's own account.
     fn status_for_viewer(&self) -> Option<u16> {
-        let is_read =
-            self.method == Method::GET && self.tag != "events" || self.name == "match_event";
+        let is_query = matches!(self.name.as_str(), "match_event" | "read_execution_results");
+        let is_read = self.method == Method::GET && self.tag != "events" || is_query;
         (!self.is_open && !is_read && self.tag != "users").then_some(403)
     }
 }

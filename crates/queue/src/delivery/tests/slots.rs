@@ -35,7 +35,7 @@ async fn batch_fills_its_slots_while_a_quiet_function_starts_at_once() {
 
 /// In other queues, workers with a high concurrency miss the renewal of some locks, and jobs then run twice.
 #[tokio::test(start_paused = true)]
-async fn long_jobs_without_permits_keep_their_leases() {
+async fn slow_jobs_without_permits_keep_their_leases() {
     let sandbox = start_batch(|_| Duration::from_mins(1)).await;
     sandbox.functions.wait_for_calls("batch", SLOTS + 1).await;
     let calls = sandbox.functions.calls("batch");

@@ -21,6 +21,27 @@ const HUGE: usize = 2_000_000;
 /// How long a job may take while nodes are killed.
 const RECOVERY_MAX: Duration = Duration::from_secs(100);
 
+/// Echoes its request, and fails every eleventh one.
+const FLAKY_SERVER: &str = r#"
+import http.server, itertools, os
+numbers = itertools.count(1)
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"]))
+        self.send_response(200 if next(numbers) % 11 else 500)
+        self.send_header("content-type", "application/json")
+        self.send_header("content-length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+    def log_message(self, *arguments):
+        pass
+class Server(http.server.ThreadingHTTPServer):
+    request_queue_size = 64
+Server(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"#;
+
 fn payload(number: usize, bytes: usize) -> Value {
     json!({"number": number, "text": "x".repeat(bytes)})
 }
@@ -286,9 +307,9 @@ async fn long_large_jobs_with_kills_retries_and_cancels_lose_and_leave_no_blob()
         .nodes(3)
         .start()
         .await;
-    let flaky = script("flaky", "[ $(($$ % 11)) -ne 0 ] && exec cat");
+    let flaky = Record::command("flaky", ["python3", "-c", FLAKY_SERVER]).concurrency(16);
     sandbox
-        .register(&flaky.max(12).delivery("attempts", json!(2)))
+        .register(&flaky.max(3).delivery("attempts", json!(2)))
         .await;
     let nodes = sandbox.nodes();
     let started = tokio::time::Instant::now();

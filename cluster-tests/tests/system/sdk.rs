@@ -26,7 +26,7 @@ struct Application {
 }
 
 #[tokio::test]
-async fn python_library_passes_its_own_tests() {
+async fn heavy_python_library_passes_its_own_tests() {
     let mut command = Command::new("python3");
     command.args(["-B", "-m", "unittest"]);
     command.current_dir(source("python"));
@@ -34,19 +34,19 @@ async fn python_library_passes_its_own_tests() {
 }
 
 #[tokio::test]
-async fn typescript_library_passes_its_own_tests() {
+async fn heavy_typescript_library_passes_its_own_tests() {
     let mut command = Command::new("node");
     command.arg("--test").current_dir(source("typescript"));
     stdout_of("the TypeScript tests", command).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn python_library_survives_a_full_queue_and_a_killed_node() {
+async fn heavy_python_library_survives_a_full_queue_and_a_killed_node() {
     Box::pin(check_library("python3", "sdk/app.py")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn repeat_typescript_library_survives_a_full_queue_and_a_killed_node() {
+async fn repeat_heavy_typescript_library_survives_a_full_queue_and_a_killed_node() {
     Box::pin(check_library("node", "sdk/app.mjs")).await;
 }
 

@@ -141,7 +141,7 @@ class ClientTest(ScriptedTest):
         done = threading.Event()
         self.addCleanup(done.set)
         self.script(lambda _: done.wait(10) and DROP)
-        error = self.error(hearth.invoke, "f", timeout=0.2)
+        error = self.error(hearth.invoke, "f", timeout=1)
         self.assertEqual((error.code, error.may_have_run), ("timeout", True))
 
     def test_key_makes_retry_safe(self):

@@ -82,7 +82,7 @@ async fn heavy_lists_are_complete_and_followed_logs_outlast_a_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_numbers_and_state_are_current_or_marked() {
+async fn long_numbers_and_state_are_current_or_marked() {
     println!("{}", run("current.js", "etcd").await);
 }
 

@@ -115,7 +115,7 @@ pub enum Command {
     #[command(after_help = EXIT_CODES)]
     Calls(CallsArgs),
 
-    /// Show the calls, latency, waiting work, CPU and memory of each function
+    /// Show each function's latency, waiting work, CPU and memory
     #[command(after_help = top::AFTER_HELP)]
     Top,
 

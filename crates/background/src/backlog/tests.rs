@@ -319,7 +319,8 @@ async fn events_are_listed_in_order_and_only_in_their_space() {
     let node = &cluster.nodes[1];
     let other = "other".parse().unwrap();
     let listed = node.grouped_events(&other, &filter, None, 9).await;
-    assert_eq!(json!(listed.unwrap()), json!({"events": []}));
+    let listed = listed.unwrap();
+    assert_eq!(json!(listed), json!({"atMs": listed.at_ms, "events": []}));
     let cancelled = node.cancel_grouped_event(&other, &events[0].id).await;
     assert_eq!(cancelled.unwrap_err().code(), ErrorCode::NotFound);
     let cancelled = Box::pin(node.cancel_groups(&other, &CancelGroups::default())).await;

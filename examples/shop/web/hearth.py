@@ -116,7 +116,7 @@ class RetryAfter(Exception):
 
 @dataclass(frozen=True)
 class Job:
-    """An item of `enqueue_many`. The options are those of `enqueue`."""
+    """An item of `enqueue_many`. It has the same options as `enqueue`."""
 
     payload: Any = None
     key: Key | None = None

@@ -36,7 +36,7 @@ fn list_selects_and_names_waiting_workflows() {
     let rows: Vec<_> = outcome.out.lines().skip(1).collect();
     let cells: Vec<_> = rows[0].split_whitespace().collect();
     assert_eq!((rows.len(), cells[2]), (1, "waiting"));
-    assert_eq!(cells[7..], ["workflow", "a-17"]);
+    assert_eq!(cells[8..], ["workflow", "a-17"]);
     assert!(lines(&server)[0].ends_with("status=running"));
 }
 

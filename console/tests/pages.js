@@ -156,7 +156,7 @@ await step('an application is rolled back, and its failed call leads to its logs
   await page.getByRole('log').filter({ hasNotText: 'received' }).waitFor();
   await check('logs', 'web stderr');
   await visit(page, 'audit');
-  const rollback = page.getByRole('row', { name: `${ada.email} POST applications/site/rollback` });
+  const rollback = page.getByRole('row', { name: ada.email }).filter({ hasText: 'Rollback applications › site' });
   await rollback.getByText('succeeded').waitFor();
   await check('audit', 'admin token');
 

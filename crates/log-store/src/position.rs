@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct Position {
     /// The record's time, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The number of its batch. Nodes count from their start time in microseconds, so their numbers differ.
+    /// The number of the record's batch. Nodes count from their start time in microseconds, so their numbers differ.
     pub batch: u64,
-    /// Its index in the batch.
+    /// The record's index in its batch.
     pub index: usize,
 }
 

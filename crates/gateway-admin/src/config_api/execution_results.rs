@@ -30,7 +30,7 @@ enum Lookup {
     Missing,
     Unfinished,
     FinishedJob(Box<ExecutionDetail>),
-    /// Its result is in its history, which can be too large to read concurrently with others.
+    /// A workflow's result is in its history. Histories can be large, so they are read one at a time.
     FinishedWorkflow,
 }
 

@@ -6,6 +6,7 @@
 mod agreed;
 mod auth;
 mod aws;
+mod builds;
 mod cloud;
 mod cluster;
 mod containers;
@@ -49,6 +50,7 @@ mod workflows;
 
 pub use auth::{AuthMode, AuthSettings, SignUp};
 pub use aws::AwsSettings;
+pub use builds::BuildsSettings;
 pub use cloud::CloudSettings;
 pub use cluster::{ClusterSettings, SECRETS_MAX};
 pub use containers::{ContainerRuntime, ContainersSettings};
@@ -124,6 +126,8 @@ section! {
         pub lambda: LambdaSettings = LambdaSettings::default(),
         /// Functions and layers that are deployed as zip archives.
         pub packages: PackagesSettings = PackagesSettings::default(),
+        /// Limits and cache of the steps in `image.steps`.
+        pub builds: BuildsSettings = BuildsSettings::default(),
         /// Functions of type `http`.
         pub http: HttpSettings = HttpSettings::default(),
         /// Functions of the AWS types, and of types `gcloudfunction`, `azurefunction` and `openwhisk`. The connection and ejection settings of `[http]` also apply to them.

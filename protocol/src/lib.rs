@@ -17,6 +17,7 @@
 pub mod alert;
 pub mod api;
 pub mod application;
+pub mod build;
 pub mod certificate;
 mod cluster_version;
 pub mod code;

@@ -173,6 +173,7 @@ impl Settings {
         self.docker.check()?;
         self.lambda.check()?;
         self.packages.check()?;
+        self.builds.check()?;
         self.http.check()?;
         self.cloud.check()?;
         self.aws.check()?;

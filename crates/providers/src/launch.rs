@@ -19,7 +19,10 @@ use protocol::{
 };
 use tokio::sync::mpsc;
 
-use crate::{Disks, Error, HeaderSecrets, PrivateNames, Secrets, StoppableCall, VolumeMount};
+use crate::{
+    BuildStep, Disks, Error, HeaderSecrets, PrivateNames, Secrets, StepOutcome, StoppableCall,
+    VolumeMount,
+};
 
 /// The parameters for starting an instance.
 #[derive(Debug, Clone)]
@@ -203,6 +206,26 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         _session: Session,
     ) -> Result<CommandExit, Error> {
         Err(Error::unreachable("instances of this type run no commands"))
+    }
+
+    /// Whether the provider implements [`Launch::build_step`].
+    fn can_build(&self) -> bool {
+        false
+    }
+
+    /// Runs a build step, and sends its stdout and stderr to `output` with the values of its secrets masked. The step has
+    /// the network, but no token and no private names. Dropping the future kills it and removes its files.
+    ///
+    /// # Errors
+    /// Fails if this node cannot run the step or get its image. Another node may succeed.
+    async fn build_step(
+        &self,
+        _step: BuildStep,
+        _output: mpsc::Sender<Bytes>,
+    ) -> Result<StepOutcome, Error> {
+        Err(Error::EngineUnavailable {
+            why: "only the native runtime supports build steps".into(),
+        })
     }
 
     /// Stops an instance, by force after its `limits.stopTimeoutSeconds` or `executor.stop_grace`, and removes all that is left of it. Succeeds if it is already

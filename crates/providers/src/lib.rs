@@ -12,6 +12,7 @@
 //! - Output readers are throttled per space (`output/pace.rs`), so one space's logs cannot monopolise the CPU.
 
 mod answer_limits;
+mod build;
 mod disks;
 mod error;
 #[cfg(feature = "test-util")]
@@ -24,6 +25,7 @@ mod secrets;
 mod stop_signal;
 
 pub use answer_limits::AnswerLimits;
+pub use build::{BuildLimit, BuildLimits, BuildStep, BuiltLayer, StepOutcome};
 pub use disks::{
     DiskArchive, DiskDamage, DiskSnapshot, DiskStatus, Disks, InodeUsage, VolumeMount,
 };

@@ -26,8 +26,10 @@ pub enum Cgroup {
     V2(PathBuf),
 }
 
-/// The parent of all containers. It is beside the node's own cgroup, so that a service manager does not kill them with the node.
-const PARENT: &str = "hearth";
+/// The parent of all instances. It is beside the node's own cgroup, so that a service manager does not kill them with the node.
+pub(crate) const PARENT: &str = "hearth";
+/// The parent of all build steps. It is not below [`PARENT`], so that its low weight also protects the node itself.
+pub(crate) const BUILD_PARENT: &str = "hearth-builds";
 /// Takes the processes of the root cgroup when the node itself runs in a container. Docker in Docker uses the same name.
 const LEAF: &str = "init";
 const CONTROLLERS: &str = "+cpu +memory +pids";
@@ -169,10 +171,10 @@ impl Cgroup {
         })
     }
 
-    /// Creates the parent of all containers if it is missing.
-    pub(crate) fn create_parent() -> io::Result<Self> {
+    /// Creates a parent of containers if it is missing.
+    pub(crate) fn create_parent(name: &str) -> io::Result<Self> {
         let root = Self::root()?;
-        let parent = root.child(PARENT);
+        let parent = root.child(name);
         parent.create()?;
         match &parent {
             Self::V2(_) => {
@@ -264,6 +266,27 @@ impl Cgroup {
                 if_exists(self.write("memory.swap.max", 0))
             }
         }
+    }
+
+    /// Sets a tenth of the default CPU weight, and the lowest I/O weight. With the lowest CPU weight, a busy machine could
+    /// not build the release that relieves it.
+    pub(crate) fn lower_weights(&self) -> io::Result<()> {
+        match self {
+            Self::V1(_) => self.write("cpu.shares", 102),
+            Self::V2(_) => {
+                // These files exist only if the machine has enabled the `io` controller.
+                if_exists(self.write("io.weight", 1))?;
+                if_exists(self.write("io.bfq.weight", 1))?;
+                self.write("cpu.weight", 10)
+            }
+        }
+    }
+
+    /// Whether the kernel has refused to create a process or thread because of [`Limits::pids_max`].
+    pub fn has_hit_pids_limit(&self) -> bool {
+        let is_refusal = |line: &str| line.starts_with("max ") && line != "max 0";
+        let events = self.read("pids.events");
+        events.is_ok_and(|events| events.lines().any(is_refusal))
     }
 
     /// Whether the kernel killed a process for lack of memory.

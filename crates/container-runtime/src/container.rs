@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, if_exists};
-use crate::init::User;
+use crate::init::{UPPER, User};
 use crate::{Cgroup, Error, ExecTarget, wait};
 
 /// A container. Its descriptor becomes readable when it has exited. Dropping this kills and removes it, which blocks for
@@ -91,6 +91,16 @@ impl Container {
     /// The directory that holds all files that the container writes. It is removed last.
     pub fn dir(&self) -> &Path {
         &self.resources.dir
+    }
+
+    /// The upper directory of its overlayfs.
+    pub fn upper_dir(&self) -> PathBuf {
+        self.dir().join(UPPER)
+    }
+
+    /// A path that leads to its root, from [`crate::Sandbox::mount`] until it exits.
+    pub fn root_path(&self) -> PathBuf {
+        format!("/proc/{}/root", self.first_pid.as_raw_pid()).into()
     }
 
     /// The container's cgroup.

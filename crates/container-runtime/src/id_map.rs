@@ -16,6 +16,12 @@ pub fn to_machine(id: u32) -> u32 {
     ROOT_ID + if id < ID_COUNT { id } else { NOBODY }
 }
 
+/// The inverse of [`to_machine`]. Host IDs outside the range are unchanged.
+pub fn to_container(id: u32) -> u32 {
+    let inside = id.checked_sub(ROOT_ID).filter(|inside| *inside < ID_COUNT);
+    inside.unwrap_or(id)
+}
+
 /// Maps the IDs of the user namespace that a process has just created. Only a process outside of it may do that.
 pub(crate) fn write(pid: Pid) -> io::Result<()> {
     let pid = pid.as_raw_pid();

@@ -39,6 +39,7 @@ use self::kernel_mounts::KernelMounts;
 pub(crate) use self::mount::{enter_namespace, open_read_only};
 pub(crate) use self::privileges::parse_capabilities;
 use self::reaper::Reaper;
+pub(crate) use self::root::UPPER;
 pub(crate) use self::user::User;
 pub use self::user::resolve_owner;
 use self::volumes::Volumes;
@@ -225,6 +226,7 @@ fn run(
     let reads_stdin = program.reads_stdin;
     let terminal = program.terminal;
     let extensions_api = program.extensions_api;
+    let exits_with_node = program.exits_with_node;
     // `program` contains secret values.
     drop(program);
     if let Some(api) = extensions_api
@@ -235,6 +237,7 @@ fn run(
     }
     match terminal {
         Some((rows, columns)) => run_in_terminal(command, TerminalSize { rows, columns }),
+        None if exits_with_node => supervise_while_node_runs(command::spawn(command, false)?.id()),
         None => supervise_with(reaper, command::spawn(command, reads_stdin)?.id(), adoption),
     }
 }
@@ -257,6 +260,17 @@ fn run_in_terminal(command: &mut Command, size: TerminalSize) -> io::Result<u8> 
     let output = io::stdout().as_fd().try_clone_to_owned()?;
     let _relay = terminal.relay(&child, input.into(), output.into())?;
     supervise(child.id())
+}
+
+/// Like [`supervise`], but exits when standard input closes, which also happens if the node is killed.
+fn supervise_while_node_runs(program: u32) -> io::Result<u8> {
+    // The new thread must not take the signals.
+    SigSet::all().thread_block()?;
+    std::thread::Builder::new().spawn::<_, ()>(|| {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        std::process::exit(1);
+    })?;
+    supervise(program)
 }
 
 /// Leaves the program to the reaper, and supervises it in this process if the reaper cannot run.

@@ -13,10 +13,11 @@ use std::sync::Arc;
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{XattrFlags, setxattr};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, pidfd_open, setpriority_process};
 use rustix::thread::CapabilitySet;
 use serde::de::DeserializeOwned;
 
+use crate::cgroup::{BUILD_PARENT, PARENT};
 use crate::channel::{self, Enter, Monitor, Prepare, Start};
 use crate::container::Resources;
 use crate::error::Context;
@@ -33,6 +34,7 @@ pub struct Runtime {
     /// Has a directory for each container.
     dir: PathBuf,
     parent_cgroup: Cgroup,
+    build_cgroup: Cgroup,
     /// The binary of init processes, on a read-only mount, so that no container can write to it through `/proc/self/exe`. It also
     /// stays the same when an upgrade replaces the file.
     init_binary: File,
@@ -59,6 +61,10 @@ const REQUIRED_CAPABILITIES: [&str; 13] = [
 /// The hexadecimal digits of an id, and how many of them are the host name.
 const ID_LEN: usize = 32;
 const HOSTNAME_LEN: usize = 12;
+/// Precedes the digits in the id of a build step's container.
+const BUILD_PREFIX: &str = "build-";
+/// The I/O scheduler derives a process's priority from its nice value.
+const BUILD_NICE: i32 = 19;
 
 impl Runtime {
     /// Opens the directory of a node's containers. `init_binary` must call [`init::main`] when it gets `init_argument`.
@@ -68,13 +74,15 @@ impl Runtime {
     pub fn open(dir: &Path, init_binary: &Path, init_argument: &str) -> Result<Self, Error> {
         check_rights()?;
         let init_binary = on_own_thread(|| init::open_read_only(init_binary))?;
-        let parent_cgroup = Cgroup::create_parent().context("creating a cgroup")?;
+        let parent_cgroup = Cgroup::create_parent(PARENT).context("creating a cgroup")?;
+        let build_cgroup = Cgroup::create_parent(BUILD_PARENT).context("creating a cgroup")?;
         let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
         Ok(Self {
             dir: created
                 .and_then(|()| dir.canonicalize())
                 .context(format_args!("creating {}", dir.display()))?,
             parent_cgroup,
+            build_cgroup,
             init_binary,
             init_argument: init_argument.into(),
             profile: Arc::new(Profile::compile()?),
@@ -93,8 +101,10 @@ impl Runtime {
     pub fn recover<L: DeserializeOwned>(&self) -> Result<Vec<(Container, Output, L)>, Error> {
         let entries = fs::read_dir(&self.dir).context("listing containers")?;
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        let ids =
-            names.filter(|name| name.len() == ID_LEN && u128::from_str_radix(name, 16).is_ok());
+        let ids = names.filter(|name| {
+            let digits = name.trim_prefix(BUILD_PREFIX);
+            digits.len() == ID_LEN && u128::from_str_radix(digits, 16).is_ok()
+        });
         Ok(ids
             .filter_map(|id| Container::recover(self.resources(id)))
             .collect())
@@ -149,7 +159,33 @@ impl Runtime {
         hostname: Option<&str>,
         first_process: FirstProcess,
     ) -> Result<Sandbox, Error> {
-        let resources = self.resources(format!("{:0ID_LEN$x}", rand::random::<u128>()));
+        self.prepare_as("", bridge, hostname, first_process)
+    }
+
+    /// Like [`Runtime::prepare`], for a build step. It yields CPU time and disk bandwidth to everything else, and is killed
+    /// first if the machine runs out of memory.
+    ///
+    /// # Errors
+    /// Fails if the kernel rejects a step.
+    pub fn prepare_build(&self, bridge: Option<&Bridge>) -> Result<Sandbox, Error> {
+        let sandbox = self.prepare_as(BUILD_PREFIX, bridge, None, FirstProcess::Init)?;
+        let pid = sandbox.container().first_pid;
+        self.build_cgroup
+            .lower_weights()
+            .and_then(|()| fs::write(format!("/proc/{}/oom_score_adj", pid.as_raw_pid()), "1000"))
+            .and_then(|()| setpriority_process(Some(pid), BUILD_NICE).map_err(io::Error::from))
+            .context("lowering the priority of a build")?;
+        Ok(sandbox)
+    }
+
+    fn prepare_as(
+        &self,
+        id_prefix: &str,
+        bridge: Option<&Bridge>,
+        hostname: Option<&str>,
+        first_process: FirstProcess,
+    ) -> Result<Sandbox, Error> {
+        let resources = self.resources(format!("{id_prefix}{:0ID_LEN$x}", rand::random::<u128>()));
         fs::create_dir(&resources.dir).context("creating the container's directory")?;
         resources.cgroup.create().context("creating a cgroup")?;
         let handles = on_own_thread(|| {
@@ -263,9 +299,14 @@ impl Runtime {
     }
 
     fn resources(&self, id: String) -> Resources {
+        let parent = if id.starts_with(BUILD_PREFIX) {
+            &self.build_cgroup
+        } else {
+            &self.parent_cgroup
+        };
         Resources {
             dir: self.dir.join(&id),
-            cgroup: self.parent_cgroup.child(&id),
+            cgroup: parent.child(&id),
             id,
         }
     }

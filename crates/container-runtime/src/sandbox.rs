@@ -77,8 +77,7 @@ impl Sandbox {
     /// See [`Sandbox::mount`].
     pub fn open_image(&mut self, layers: &[PathBuf]) -> Result<Tree, Error> {
         self.mount(layers, &[], false)?;
-        let root = format!("/proc/{}/root", self.container().first_pid.as_raw_pid());
-        Tree::open(root.as_ref()).context("opening the image")
+        Tree::open(&self.container().root_path()).context("opening the image")
     }
 
     /// Mounts the layers of an image, lowest first, as the root, and directories over it. For a container that

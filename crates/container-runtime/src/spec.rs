@@ -41,6 +41,8 @@ pub struct Program {
     pub secret_mounts: Vec<(String, String)>,
     /// With the address of a Lambda Runtime API, the programs in `/opt/extensions` are started first.
     pub extensions_api: Option<std::net::SocketAddr>,
+    /// Whether the container exits when [`crate::Started::stdin`] closes. The program then gets no standard input.
+    pub exits_with_node: bool,
     /// Exits with 0 once the program is found, instead of running it.
     pub is_dry_run: bool,
 }

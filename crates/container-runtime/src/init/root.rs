@@ -22,7 +22,7 @@ use crate::{Error, Program, WritablePaths};
 /// Subdirectories of the container's directory: the root mount point, the writable layer, and the overlayfs work
 /// directory.
 pub(super) const ROOT: &str = "root";
-const UPPER: &str = "upper";
+pub(crate) const UPPER: &str = "upper";
 const WORK: &str = "work";
 /// A link to `/proc/self/fd` beside them.
 const DESCRIPTORS: &str = "fd";

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
-use crate::id_map::{ID_COUNT, ROOT_ID};
+use crate::id_map::{ID_COUNT, ROOT_ID, to_container};
 
 /// An open directory. It keeps its file system mounted.
 #[derive(Debug)]
@@ -127,8 +127,8 @@ impl Owners {
     pub(super) fn convert(self, id: u32) -> u32 {
         match self {
             Self::Shifted if id < ID_COUNT => id + ROOT_ID,
-            Self::Plain if (ROOT_ID..ROOT_ID + ID_COUNT).contains(&id) => id - ROOT_ID,
-            _ => id,
+            Self::Shifted => id,
+            Self::Plain => to_container(id),
         }
     }
 }

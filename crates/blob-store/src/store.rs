@@ -39,7 +39,7 @@ mod upload;
 pub use blobs::stream_file;
 pub use bytecode::{Compiler, Tree};
 pub use code::Code;
-pub use images::{FoundImage, digests_of};
+pub use images::{FoundImage, StepEntry, digests_of};
 pub use jobs::{Durability, JobBlobs};
 pub use trees::UnpackedPackage;
 

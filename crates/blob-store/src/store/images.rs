@@ -5,6 +5,7 @@ mod directories;
 mod locate;
 mod pull;
 mod send;
+mod steps;
 mod sweep;
 
 use std::io::Read;
@@ -19,6 +20,7 @@ use serde::de::DeserializeOwned;
 use store::{Precondition, Revision, Transaction, Write, unless_conflict};
 use support::clock::now_ms;
 
+pub use self::steps::StepEntry;
 pub(super) use self::sweep::ImageSweep;
 use super::Packages;
 use super::blobs::blob_name;

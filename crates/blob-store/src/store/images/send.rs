@@ -65,8 +65,13 @@ impl Packages {
     pub async fn blob_sizes(&self, space: Option<&Space>) -> Result<HashMap<Digest, u64>, Error> {
         let uploads = self.read_owned::<Upload>(Upload::PREFIX, space).await?;
         let images = self.read_owned(StoredImage::PREFIX, space).await?;
+        let mut steps = Vec::new();
+        if space.is_some() {
+            steps = self.cached_steps(space).await?;
+        }
         let blobs = images.iter().flat_map(StoredImage::blobs);
         let blobs = blobs.chain(uploads.iter().map(|upload| upload.blob));
+        let blobs = blobs.chain(steps.iter().flat_map(|(step, _)| step.blobs()));
         Ok(blobs.map(|blob| (blob.sha256, blob.size)).collect())
     }
 

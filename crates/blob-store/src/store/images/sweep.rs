@@ -92,6 +92,7 @@ impl Packages {
     ) -> Result<(), Error> {
         state.unstored.clear();
         let uploads = self.read_all::<Upload>(Upload::PREFIX).await?;
+        let steps = self.cached_steps(None).await?;
         // Read images before their names and uses. Any use that this pass misses has then bumped the revision.
         let images = self.read_all::<StoredImage>(StoredImage::PREFIX).await?;
         let mut blobs = HashSet::new();
@@ -106,6 +107,11 @@ impl Packages {
         for (upload, _) in &uploads {
             blobs.insert(blob_name(upload.space.as_ref(), upload.blob.sha256));
         }
+        for (step, _) in &steps {
+            for blob in step.blobs() {
+                blobs.insert(blob_name(Some(&step.space), blob.sha256));
+            }
+        }
         let store = &*self.0.args.store;
         store.history().verify(store).await?;
         let mut outcome = Ok(());
@@ -118,6 +124,7 @@ impl Packages {
             });
             outcome = removal.await;
             outcome = outcome.and(self.expire_uploads(uploads, state).await);
+            outcome = outcome.and(self.expire_steps(&steps).await);
             outcome = outcome.and(self.remove_unused_images(&images, uses, state).await);
         }
         state
@@ -192,7 +199,11 @@ impl Packages {
     }
 
     /// Returns false if the record has since been rewritten or deleted.
-    async fn delete_unchanged(&self, key: &str, revision: Revision) -> Result<bool, Error> {
+    pub(super) async fn delete_unchanged(
+        &self,
+        key: &str,
+        revision: Revision,
+    ) -> Result<bool, Error> {
         let unchanged = Some(Precondition::At(revision));
         Ok(unless_conflict(self.0.args.store.delete(key, unchanged).await)?.is_some())
     }

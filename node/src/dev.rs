@@ -9,6 +9,7 @@ mod readiness;
 mod server;
 mod supervisor;
 mod table;
+mod watcher;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -103,4 +103,4 @@ pub use migrate::{AccountArgs, AccountError, ConnectAccount, LambdaAccount};
 pub use options::{Options, pair};
 pub use scope::commands_without_scope;
 pub use shell::{CompletionsArgs, ManArgs};
-pub use sources::{has_ending, source_files};
+pub use sources::{has_ending, walk_sources};

@@ -14,21 +14,24 @@ const IGNORED_DIRS: [&str; 4] = ["hearth-data", "target", "node_modules", "__pyc
 /// Extensions of files that programs write at runtime.
 const IGNORED_ENDINGS: &str = "log tmp pyc pid db sqlite sqlite3";
 
-/// The files of a directory, without those that are hidden, ignored by `.gitignore`, or written by builds and programs.
-pub fn source_files(dir: &Path) -> Vec<(PathBuf, Metadata)> {
+/// Walks a directory and its entries, without those that are hidden, ignored by `.gitignore`, or written by builds and
+/// programs. A directory is returned before its entries are read.
+pub fn walk_sources(dir: &Path) -> impl Iterator<Item = (PathBuf, Metadata)> + use<> {
     let walk = WalkBuilder::new(dir)
         .require_git(false)
         // Ignore files in parent directories could exclude the whole project.
         .parents(false)
         .filter_entry(|entry| entry.depth() == 0 || !is_ignored(entry))
         .build();
-    let entries = walk.flatten();
-    let entries = entries.filter(|entry| entry.file_type().is_some_and(|kind| kind.is_file()));
-    let files = entries.filter_map(|entry| {
+    walk.flatten().filter_map(|entry| {
         let metadata = entry.metadata().ok()?;
         Some((entry.into_path(), metadata))
-    });
-    files.collect()
+    })
+}
+
+/// The regular files among [`walk_sources`].
+pub(crate) fn source_files(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    walk_sources(dir).filter_map(|(path, metadata)| metadata.is_file().then_some(path))
 }
 
 /// Whether a file has one of these space-separated extensions. Ignores a hyphenated suffix, as in SQLite's
@@ -44,8 +47,7 @@ pub fn has_ending(path: &Path, endings: &str) -> bool {
 /// # Errors
 /// When a file cannot be read; the message names it.
 pub(crate) fn hash(dir: &Path, except: &Path) -> Result<String, String> {
-    let files = source_files(dir).into_iter().map(|(path, _)| path);
-    let mut paths: Vec<_> = files.filter(|path| path != except).collect();
+    let mut paths: Vec<_> = source_files(dir).filter(|path| path != except).collect();
     paths.sort();
     let mut all = Sha256::new();
     for path in &paths {

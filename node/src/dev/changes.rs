@@ -1,19 +1,22 @@
-//! Detects changes to a function's files by polling their contents.
+//! Decides which changes to a function's files cause a deployment.
 
 use std::collections::BTreeMap;
+use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use cli::{has_ending, outside_function_dirs, source_files};
-use tokio::time::Instant;
+use cli::has_ending;
+use tokio::time::{Instant, timeout};
 
-/// Changes less than this far apart are merged into one.
-const QUIET_PERIOD: Duration = Duration::from_millis(200);
-/// Stop waiting for a quiet period after this many scans with changes, because a function may write continuously.
-const BUSY_READS_MAX: u32 = 10;
-/// The pause between scans is at least this multiple of a scan's duration, which bounds the cost of polling.
-const COST_DIVISOR: u32 = 20;
+use super::watcher::{Event, Watcher};
+
+/// Changes less than this far apart are merged into one, such as the steps in which an editor saves a file.
+const QUIET_PERIOD: Duration = Duration::from_millis(100);
+/// Stop waiting for a quiet period after this time, because a function may write continuously.
+const BUSY_PERIOD_MAX: Duration = Duration::from_secs(2);
 /// Larger files are compared by size and modification time instead of by contents.
 const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
@@ -40,39 +43,67 @@ struct File {
 }
 
 impl File {
+    fn read(path: &Path, metadata: &Metadata, writes: u32) -> Self {
+        let modified = metadata.modified().ok();
+        let len = metadata.len();
+        Self {
+            modified,
+            len,
+            hash: hash(path, modified, len),
+            writes,
+        }
+    }
+
     fn is_output(&self, path: &Path) -> bool {
         self.writes >= OUTPUT_WRITES && !is_source(path)
     }
 }
 
 impl Files {
-    /// Scans `dir` and any function directories outside it. Reuses hashes from `before` if size and modification time
-    /// match.
-    pub(super) async fn read(dir: &Path, before: &Self) -> Self {
-        let dir = dir.to_owned();
-        let before = before.clone();
-        let read = tokio::task::spawn_blocking(move || Self::read_blocking(&dir, &before)).await;
-        // The task fails only when the runtime shuts down.
-        read.unwrap_or_default()
+    /// Reads all source files. Reuses hashes from `before` if size and modification time match.
+    pub(super) async fn read(watcher: &Arc<Watcher>, before: &Self) -> Self {
+        before.clone().update(watcher, vec![Event::Rescan]).await
     }
 
-    fn read_blocking(dir: &Path, before: &Self) -> Self {
-        let mut found = source_files(dir);
-        for outside in outside_function_dirs(dir) {
-            found.extend(source_files(&outside));
+    /// Reads the files that the events name, and scans the directories only if there may be new source files.
+    async fn update(mut self, watcher: &Arc<Watcher>, events: Vec<Event>) -> Self {
+        let watcher = Arc::clone(watcher);
+        let updated = tokio::task::spawn_blocking(move || {
+            let mut needs_scan = false;
+            for event in events {
+                match event {
+                    Event::Added(path) | Event::Changed(path) if self.0.contains_key(&path) => {
+                        self.reread(path);
+                    }
+                    // The temporary files of editors are gone by now.
+                    Event::Added(path) | Event::Changed(path) => needs_scan |= path.exists(),
+                    Event::Rescan => needs_scan = true,
+                }
+            }
+            if needs_scan {
+                Self::read_blocking(&watcher, &self)
+            } else {
+                self
+            }
+        });
+        // The task fails only when the runtime shuts down.
+        updated.await.unwrap_or_default()
+    }
+
+    fn reread(&mut self, path: PathBuf) {
+        let writes = self.0.remove(&path).map_or(0, |file| file.writes);
+        if let Some(metadata) = path.symlink_metadata().ok().filter(Metadata::is_file) {
+            let file = File::read(&path, &metadata, writes);
+            self.0.insert(path, file);
         }
-        let files = found.into_iter().map(|(path, metadata)| {
-            let modified = metadata.modified().ok();
-            let len = metadata.len();
-            let known = before.0.get(&path);
-            let writes = known.map_or(0, |file| file.writes);
-            let known = known.filter(|file| (file.modified, file.len) == (modified, len));
-            let hash = known.map_or_else(|| hash(&path, modified, len), |file| file.hash);
-            let file = File {
-                modified,
-                len,
-                hash,
-                writes,
+    }
+
+    fn read_blocking(watcher: &Watcher, before: &Self) -> Self {
+        let files = watcher.scan().into_iter().map(|(path, metadata)| {
+            let stamp = (metadata.modified().ok(), metadata.len());
+            let file = match before.0.get(&path) {
+                Some(known) if (known.modified, known.len) == stamp => *known,
+                known => File::read(&path, &metadata, known.map_or(0, |file| file.writes)),
             };
             (path, file)
         });
@@ -130,25 +161,28 @@ impl Files {
         ignored
     }
 
-    /// Waits until `dir` differs from this snapshot and has stopped changing. Returns the new snapshot and one changed
+    /// Waits until the files differ from this snapshot and have stopped changing. Returns the new snapshot and one changed
     /// path.
-    pub(super) async fn changed(&self, dir: &Path) -> (Self, PathBuf) {
-        let mut last = self.clone();
-        let mut took = Duration::ZERO;
-        let mut busy_reads = 0;
+    pub(super) async fn changed(&self, watcher: &Arc<Watcher>) -> io::Result<(Self, PathBuf)> {
+        let mut now = Self::read(watcher, self).await;
         loop {
-            tokio::time::sleep(QUIET_PERIOD.max(took * COST_DIVISOR)).await;
-            let began = Instant::now();
-            let now = Self::read(dir, &last).await;
-            took = began.elapsed();
-            let is_quiet = now.first_change(&last).is_none();
-            busy_reads = if is_quiet { 0 } else { busy_reads + 1 };
-            let is_due = is_quiet || busy_reads >= BUSY_READS_MAX;
-            if let Some(path) = now.first_change(self).filter(|_| is_due) {
-                let path = path.to_owned();
-                return (now, path);
+            if let Some(path) = now.first_change(self).map(Path::to_owned) {
+                return Ok((now, path));
             }
-            last = now;
+            let is_relevant = |event: &Event| match event {
+                Event::Changed(path) => now.0.get(path).is_some_and(|file| !file.is_output(path)),
+                Event::Added(_) | Event::Rescan => true,
+            };
+            let mut events = watcher.next(is_relevant).await?;
+            let deadline = Instant::now() + BUSY_PERIOD_MAX;
+            while Instant::now() < deadline
+                && let Ok(more) = timeout(QUIET_PERIOD, watcher.next(is_relevant)).await
+            {
+                events.extend(more?);
+            }
+            events.sort_unstable();
+            events.dedup();
+            now = now.update(watcher, events).await;
         }
     }
 }
@@ -172,146 +206,4 @@ fn hash(path: &Path, modified: Option<SystemTime>, len: u64) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn write(dir: &Path, path: &str, text: &str) {
-        let path = dir.join(path);
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(path, text).unwrap();
-    }
-
-    /// Writes a file and checks whether that counts as a change.
-    #[track_caller]
-    fn check(dir: &Path, path: &str, text: &str, is_change: bool) {
-        let before = Files::read_blocking(dir, &Files::default());
-        write(dir, path, text);
-        let after = Files::read_blocking(dir, &before);
-        let expected = is_change.then(|| dir.join(path));
-        assert_eq!(after.first_change(&before), expected.as_deref(), "{path}");
-    }
-
-    #[test]
-    fn only_changed_contents_of_sources_count() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path();
-        check(dir, "main.py", "one", true);
-        check(dir, "main.py", "longer", true);
-        check(dir, "main.py", "longer", false);
-        check(dir, "lib/help.py", "one", true);
-        check(dir, ".gitignore", "dist\n", false);
-        for path in [
-            ".git/HEAD",
-            ".hearth/store.redb",
-            "hearth-data/store.redb",
-            "target/debug/function",
-            "node_modules/a/index.js",
-            ".venv/bin/python",
-            ".packages/a.py",
-            "lib/__pycache__/help.pyc",
-            "dist/function",
-            "lib/dist/function",
-            "access.log",
-            "db.sqlite3",
-            "db.sqlite3-wal",
-        ] {
-            check(dir, path, "one", false);
-        }
-    }
-
-    #[test]
-    fn function_outside_the_directory_of_the_manifest_is_watched() {
-        let root = tempfile::tempdir().unwrap();
-        let root = root.path().canonicalize().unwrap();
-        write(&root, "app/hearth.toml", "functions.web.dir = \"../web\"");
-        write(&root, "web/main.py", "one");
-        let before = Files::read_blocking(&root.join("app"), &Files::default());
-        write(&root, "web/main.py", "longer");
-        let after = Files::read_blocking(&root.join("app"), &before);
-        assert_eq!(
-            after.first_change(&before),
-            Some(&*root.join("web/main.py"))
-        );
-    }
-
-    /// Counts how many deployments run in a row if each one writes to the file `written`.
-    fn count_deployments(dir: &Path, files: &mut Files, written: &str) -> u32 {
-        for count in 1..10 {
-            let text = std::fs::read_to_string(dir.join(written)).unwrap_or_default();
-            write(dir, written, &format!("{text} row"));
-            let deployed = Files::read_blocking(dir, files);
-            files.accept_outputs(&deployed);
-            let now = Files::read_blocking(dir, files);
-            let is_quiet = now.first_change(files).is_none();
-            *files = now;
-            if is_quiet {
-                return count;
-            }
-        }
-        panic!("{written} causes deployments for ever");
-    }
-
-    #[test]
-    fn file_that_function_writes_stops_causing_deployments() {
-        for (written, exists, deployments, is_watched) in [
-            ("notes.json", false, [1, 1], false),
-            ("notes.json", true, [2, 1], false),
-            ("report.html", true, [SOURCE_WRITES, 1], true),
-            ("App.vue", true, [SOURCE_WRITES, 1], true),
-        ] {
-            let dir = tempfile::tempdir().unwrap();
-            let dir = dir.path();
-            if exists {
-                write(dir, written, "old");
-            }
-            let mut files = Files::read_blocking(dir, &Files::default());
-            for expected in deployments {
-                assert_eq!(
-                    count_deployments(dir, &mut files, written),
-                    expected,
-                    "{written}"
-                );
-            }
-            write(dir, written, "written between deployments");
-            let after = Files::read_blocking(dir, &files);
-            assert_eq!(
-                after.first_change(&files).is_some(),
-                is_watched,
-                "{written}"
-            );
-        }
-    }
-
-    #[tokio::test]
-    async fn edit_is_noticed_while_the_function_writes_all_the_time() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path();
-        let before = Files::read_blocking(dir, &Files::default());
-        write(dir, "main.py", "edited");
-        let function = async {
-            for count in 0..2000 {
-                write(dir, "state.json", &format!("{count}"));
-                tokio::time::sleep(QUIET_PERIOD / 20).await;
-            }
-        };
-        tokio::select! {
-            (_, path) = before.changed(dir) => assert_eq!(path, dir.join("main.py")),
-            () = function => panic!("the edit was not noticed"),
-        }
-    }
-
-    #[test]
-    fn removed_file_is_change_and_new_file_of_build_is_not() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path();
-        write(dir, "main.go", "one");
-        let mut before = Files::read_blocking(dir, &Files::default());
-        write(dir, "go.sum", "made by the build");
-        let built = Files::read_blocking(dir, &before);
-        before.accept_outputs(&built);
-        assert_eq!(built.first_change(&before), None);
-        std::fs::remove_file(dir.join("main.go")).unwrap();
-        let after = Files::read_blocking(dir, &before);
-        assert_eq!(after.first_change(&before), Some(&*dir.join("main.go")));
-    }
-}
+mod tests;

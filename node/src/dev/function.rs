@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::bail;
 use cli::DevAnnouncement;
@@ -15,6 +16,7 @@ use super::client::Client;
 use super::print_error;
 use super::print_line;
 use super::process::find_program;
+use super::watcher::Watcher;
 use crate::args::DevArguments;
 #[cfg(feature = "docker")]
 use providers_local::docker::find_engine;
@@ -71,30 +73,27 @@ impl Deployments {
         let Some(dir) = &self.dir else {
             std::future::pending::<!>().await;
         };
-        let client = async {
+        let deployments = async {
             let client = Client::new(&self.settings, addresses, self.space.clone())?;
             client.wait_until_ready().await?;
-            anyhow::Ok(client)
-        };
-        match client.await {
-            Ok(client) => tokio::select! {
+            tokio::select! {
                 never = client.follow_output() => never,
-                never = Box::pin(self.deploy_changes(&client, dir)) => never,
-            },
-            Err(error) => {
-                print_line(&format!("{} is not deployed: {error:#}", dir.display()));
-                std::future::pending().await
+                failure = Box::pin(self.deploy_changes(&client, dir)) => failure,
             }
-        }
+        };
+        let Err(error): anyhow::Result<!> = deployments.await;
+        print_line(&format!("{} is not deployed: {error:#}", dir.display()));
+        std::future::pending().await
     }
 
-    /// If a deployment fails, the previous version keeps serving.
-    async fn deploy_changes(&self, client: &Client, dir: &Path) -> ! {
+    /// If a deployment fails, the previous version keeps serving. Returns only if the files cannot be watched.
+    async fn deploy_changes(&self, client: &Client, dir: &Path) -> anyhow::Result<!> {
+        let watcher = Arc::new(Watcher::new(dir)?);
         print_line(&format!(
             "deploying {} now and after each change (--no-watch turns this off)",
             dir.display()
         ));
-        let mut files = Files::read(dir, &Files::default()).await;
+        let mut files = Files::read(&watcher, &Files::default()).await;
         loop {
             // A secret that is set during the deployment may come too late for it.
             let (secrets, outcome) = tokio::join!(client.secrets(), self.deploy(client, dir));
@@ -104,7 +103,7 @@ impl Deployments {
             }
             // Files written by the build or the function, such as a lock file or a database, must not trigger a
             // deployment.
-            let built = Files::read(dir, &files).await;
+            let built = Files::read(&watcher, &files).await;
             for path in files.accept_outputs(&built) {
                 let path = path.trim_prefix(dir).display();
                 print_line(&format!(
@@ -112,7 +111,8 @@ impl Deployments {
                 ));
             }
             tokio::select! {
-                (changed, path) = files.changed(dir) => {
+                changed = files.changed(&watcher) => {
+                    let (changed, path) = changed?;
                     files = changed;
                     let path = path.trim_prefix(dir);
                     print_line(&format!("{} has changed, deploying", path.display()));

@@ -27,7 +27,24 @@ pub struct Build {
     pub secrets: BTreeMap<String, SecretSource>,
 }
 
-/// Where the engine's program reads a build secret. Hearth never reads the value.
+/// A step that adds to a prebuilt image: it copies files, and then runs a command.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Step {
+    /// The files to copy. May be empty.
+    pub copy: Files,
+    /// The program and its arguments. Empty if the step only copies.
+    pub command: Vec<String>,
+    /// The user that runs the command, or `None` for root.
+    pub user: Option<String>,
+    /// The directory that the command runs in, or `None` for the image's.
+    pub workdir: Option<String>,
+    /// The secrets by their names.
+    pub secrets: BTreeMap<String, SecretSource>,
+    /// The step on one line, for messages.
+    pub summary: String,
+}
+
+/// Where the value of a build secret comes from.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SecretSource {
     /// An environment variable.

@@ -18,7 +18,7 @@ pub mod env_file;
 mod error;
 mod manifest;
 
-pub use build::{Build, Files, Origin, SecretSource};
+pub use build::{Build, Files, Origin, SecretSource, Step};
 pub use error::Error;
 pub use manifest::{
     Application, Artifact, FILE, Manifest, Process, Project, RequiredSecret, SCHEMA, Seed, is_ours,

@@ -34,6 +34,7 @@ mod ports;
 mod schema;
 mod secrets;
 mod server;
+mod steps;
 mod volumes;
 
 pub use self::application::Application;
@@ -598,6 +599,12 @@ impl Manifest {
         for (name, section) in sections {
             if let Some(section) = section {
                 record.insert(name.to_owned(), Value::Object(section.clone()));
+            }
+        }
+        if let (Artifact::Image(_), Some(user)) = (runs, &file.image.user) {
+            let sandbox = record.entry("sandbox").or_insert(Value::Null);
+            if sandbox["user"].is_null() {
+                sandbox["user"] = json!(user);
             }
         }
         self.add_volume_fields(&mut record, runs);

@@ -323,8 +323,8 @@ impl Manifest {
         let message = format!("image.dockerfile is {dockerfile}, expected a file that exists");
         Err(self
             .error(&message)
-            .hint("to use a prebuilt image, set `image.from`")
-            .hint("to run `process.command` without a container, use `hearth up --process`"))
+            .hint("to use a prebuilt image, set `image.from`; `image.steps` and `files` add your code to it")
+            .hint("to run `process.command` on this machine without a container, use `hearth dev`"))
     }
 
     /// Builds the subscriptions, with routes before events.

@@ -6,8 +6,9 @@ use super::document::{Locator, merge, unknown_field};
 use crate::Error;
 
 /// The fields of a function that can have a default.
-pub(super) const FIELDS: [&str; 8] = [
-    "dir", "env", "secrets", "limits", "scaling", "delivery", "image", "process",
+pub(super) const FIELDS: [&str; 10] = [
+    "dir", "env", "secrets", "limits", "scaling", "delivery", "image", "files", "workdir",
+    "process",
 ];
 
 /// Removes `defaults` from the values of a file, and merges it into each function. Errors about an inherited value then
@@ -38,16 +39,12 @@ pub(super) fn apply(values: &mut Map<String, Value>, locator: &mut Locator) -> R
 }
 
 fn inherit(mut defaults: Map<String, Value>, mut own: Map<String, Value>) -> Map<String, Value> {
-    // A prebuilt image and the settings of a build exclude each other, and a local command belongs to one program.
-    let is_prebuilt =
-        |table: &Map<String, Value>| table.get("image").map(|image| image.get("from").is_some());
-    if is_prebuilt(&own)
-        .zip(is_prebuilt(&defaults))
-        .is_some_and(|(own, default)| own != default)
-    {
-        defaults.remove("image");
+    // These fields describe one program, so they do not apply to a function with another image.
+    let is_prebuilt = has_image_field(&own, &["from"]);
+    if is_prebuilt || (has_image_field(&defaults, &["from"]) && uses_dockerfile(&defaults, &own)) {
+        defaults.retain(|name, _| !matches!(name.as_str(), "image" | "files" | "workdir"));
     }
-    if is_prebuilt(&own) == Some(true) {
+    if is_prebuilt {
         defaults.remove("process");
     }
     if let (Some(Value::Array(shared)), Some(Value::Array(secrets))) =
@@ -68,6 +65,19 @@ fn inherit(mut defaults: Map<String, Value>, mut own: Map<String, Value>) -> Map
     }
     merge(&mut defaults, own);
     defaults
+}
+
+/// Whether a function's `image` table without `from` selects a Dockerfile, rather than adding to the default image.
+fn uses_dockerfile(defaults: &Map<String, Value>, own: &Map<String, Value>) -> bool {
+    let uses_steps =
+        has_image_field(own, &["steps", "user"]) || has_image_field(defaults, &["steps"]);
+    has_image_field(own, &["dockerfile", "args", "target"])
+        || (own.contains_key("image") && !uses_steps)
+}
+
+fn has_image_field(table: &Map<String, Value>, names: &[&str]) -> bool {
+    let image = table.get("image");
+    image.is_some_and(|image| names.iter().any(|name| image.get(*name).is_some()))
 }
 
 #[cfg(test)]

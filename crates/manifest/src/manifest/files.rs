@@ -31,6 +31,10 @@ impl Manifest {
     /// Warns about files that the program will not find as they are.
     pub fn file_warnings(&self, is_process: bool) -> Vec<String> {
         let mut warnings = Vec::new();
+        // With steps, the files are the code, which a local command reads from its directory.
+        if is_process && self.has_steps() {
+            return warnings;
+        }
         for target in self.file.files.keys() {
             let mut volumes = self.file.volumes.iter();
             let volume = volumes.find(|(_, volume)| Path::new(target).starts_with(&volume.path));
@@ -80,7 +84,7 @@ impl Manifest {
 }
 
 /// Returns what was expected of a path in the image, or `None` if it is valid.
-fn target_problem(target: &str) -> Option<&'static str> {
+pub(super) fn target_problem(target: &str) -> Option<&'static str> {
     let is_absolute = target.strip_prefix('/').is_some_and(|below| {
         let mut parts = below.trim_suffix('/').split('/');
         parts.all(|part| !matches!(part, "" | "." | ".."))

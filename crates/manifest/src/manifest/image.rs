@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::steps::StepSpec;
 use super::{Manifest, image_part, is_image_name};
 use crate::build_context::is_ignored;
 use crate::{Build, Error, Origin, SecretSource};
@@ -22,15 +23,18 @@ pub(super) struct Image {
     args: BTreeMap<String, String>,
     target: Option<String>,
     #[serde(default)]
-    secrets: Vec<BuildSecret>,
+    pub(super) secrets: Vec<BuildSecret>,
     from: Option<String>,
+    #[serde(default)]
+    pub(super) steps: Vec<StepSpec>,
+    pub(super) user: Option<String>,
 }
 
 /// A local secret that is exposed only to the build.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table with name, and env or file")]
 pub(super) struct BuildSecret {
-    name: String,
+    pub(super) name: String,
     env: Option<String>,
     file: Option<String>,
 }
@@ -81,7 +85,7 @@ impl Manifest {
         })
     }
 
-    /// Whether one image serves both functions.
+    /// Whether both functions start from the same image, before their steps and files.
     pub fn shares_image_with(&self, other: &Self) -> bool {
         self.file.image.name == other.file.image.name && self.image_origin() == other.image_origin()
     }
@@ -97,6 +101,7 @@ impl Manifest {
     /// When a variable or file is missing, or a file is a part of the build's context.
     pub fn check_build_inputs(&self) -> Result<(), Error> {
         self.check_files_exist()?;
+        self.check_copies_exist()?;
         for (index, secret) in self.file.image.secrets.iter().enumerate() {
             let field = format!("image.secrets[{index}]");
             match secret.source(&self.dir) {
@@ -116,6 +121,7 @@ impl Manifest {
     pub(super) fn check_image(&self) -> Result<(), Error> {
         let image = &self.file.image;
         let checked = image.check_from().and_then(|()| image.check_build());
+        let checked = checked.and_then(|()| self.check_steps());
         checked.map_err(|why| self.error(&why))?;
         self.check_file_paths()
     }
@@ -128,10 +134,22 @@ impl Manifest {
             )));
         };
         let dir = self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone());
+        if let Some(source) = self.source_that_contains(&file, &dir) {
+            return Err(self.error(&format!(
+                "{field}.file is {shown}, expected a file outside {}, which is copied into the image",
+                source.display()
+            )));
+        }
+        // Steps follow only `.dockerignore`.
+        let (dockerfile, copier) = if self.has_ready_image() {
+            ("", "`copy` and `files`")
+        } else {
+            (self.dockerfile(), "COPY")
+        };
         match file.strip_prefix(&dir) {
-            Ok(relative) if !is_ignored(&dir, self.dockerfile(), relative) => {
+            Ok(relative) if !is_ignored(&dir, dockerfile, relative) => {
                 let message = format!(
-                    "{field}.file is {shown}, expected a file that COPY cannot put into the image"
+                    "{field}.file is {shown}, expected a file that {copier} cannot put into the image"
                 );
                 Err(self.error(&message).hint(format!(
                     "add the line {} to .dockerignore, or move the file out of the function's directory",
@@ -146,7 +164,13 @@ impl Manifest {
 impl Image {
     fn check_from(&self) -> Result<(), String> {
         let Some(reference) = &self.from else {
-            return Ok(());
+            if self.steps.is_empty() {
+                return Ok(());
+            }
+            return Err(
+                "image.steps is set, but image.from is missing, expected the image that the steps start from"
+                    .to_owned(),
+            );
         };
         if !is_word(reference, b"._-/:@") {
             return Err(format!(
@@ -157,7 +181,7 @@ impl Image {
             ("dockerfile", self.dockerfile.is_some()),
             ("args", !self.args.is_empty()),
             ("target", self.target.is_some()),
-            ("secrets", !self.secrets.is_empty()),
+            ("secrets", !self.secrets.is_empty() && self.steps.is_empty()),
         ];
         match of_builds.into_iter().find(|(_, is_set)| *is_set) {
             Some((field, _)) => Err(format!(
@@ -178,6 +202,7 @@ impl Image {
                 "image.target is {target:?}, expected the name of a stage of the Dockerfile"
             ));
         }
+        check_user("image.user", self.user.as_deref())?;
         for (index, secret) in self.secrets.iter().enumerate() {
             let field = format!("image.secrets[{index}]");
             secret.check(&field)?;
@@ -216,7 +241,7 @@ impl BuildSecret {
         }
     }
 
-    fn source(&self, dir: &Path) -> Option<SecretSource> {
+    pub(super) fn source(&self, dir: &Path) -> Option<SecretSource> {
         if let Some(name) = &self.env {
             return Some(SecretSource::Variable(name.clone()));
         }
@@ -226,6 +251,15 @@ impl BuildSecret {
             _ => dir.join(file),
         };
         Some(SecretSource::File(path))
+    }
+}
+
+pub(super) fn check_user(field: &str, user: Option<&str>) -> Result<(), String> {
+    match user.filter(|user| !user.splitn(2, ':').all(is_name)) {
+        Some(user) => Err(format!(
+            "{field} is {user:?}, expected USER or USER:GROUP, by name or number"
+        )),
+        None => Ok(()),
     }
 }
 

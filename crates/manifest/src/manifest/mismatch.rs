@@ -2,7 +2,7 @@
 
 /// Fields for which an example helps more than a type name, keyed by path suffix.
 #[rustfmt::skip]
-const EXPECTED_BY_FIELD: [(&str, &str); 18] = [
+const EXPECTED_BY_FIELD: [(&str, &str); 20] = [
     ("affinity", r#""cookie""#),
     ("command", r#"an array of a program and its arguments, such as ["python", "main.py"]"#),
     ("release", r#"an array of a program and its arguments, such as ["python", "migrate.py"]"#),
@@ -17,6 +17,8 @@ const EXPECTED_BY_FIELD: [(&str, &str); 18] = [
     ("image.args", r#"a table such as { PYTHON = "3.13" }"#),
     ("image.from", r#"an image such as "postgres:17""#),
     ("image.secrets", r#"an array such as [{ name = "npm", env = "NPM_TOKEN" }]"#),
+    ("image.steps", r#"an array such as [{ copy = ["package.json"], run = "npm install" }]"#),
+    ("copy", r#"an array of files and directories, such as ["package.json"]"#),
     ("image.target", "the name of a stage of the Dockerfile, in quotes"),
     ("limits.memoryMb", "a whole number of MiB, such as 512"),
     ("limits.startTimeoutSeconds", "a whole number of seconds from 1 to 3600"),

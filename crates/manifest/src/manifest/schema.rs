@@ -18,6 +18,7 @@ mod tests {
 
     use crate::manifest::application::{Root, Route, SCHEDULE_FIELDS};
     use crate::manifest::image::BuildSecret;
+    use crate::manifest::steps::StepSpec;
     use crate::manifest::{APPLICATION_FIELDS, File, Image, Process, Volume};
 
     fn definitions() -> Value {
@@ -59,6 +60,7 @@ mod tests {
         );
         check("image", fields::<Image>());
         check("buildSecret", fields::<BuildSecret>());
+        check("step", fields::<StepSpec>());
         check("process", fields::<Process>());
         check("volume", fields::<Volume>());
         check("route", fields::<Route>());

@@ -32,6 +32,9 @@ section! {
         /// Idle time after which an instance of a function with `scaling.freeze` is frozen.
         #[serde(with = "super::duration_text")]
         pub freeze_after: Duration = Duration::from_secs(2),
+        /// Time without a call after which a sleeping instance is stopped.
+        #[serde(with = "super::duration_text")]
+        pub sleep_max: Duration = Duration::from_hours(24),
         /// Delay before a function's next start after an instance failed to start. It grows with exponential backoff up
         /// to 30 s.
         #[serde(with = "super::duration_text")]
@@ -50,7 +53,7 @@ section! {
 
 impl ExecutorSettings {
     pub(super) fn check(&self) -> Result<(), Error> {
-        above_zero!("executor", self: memory_max, instances_max, starts_max, waiters_max, freeze_after, start_backoff, stop_grace, sweep_interval,
+        above_zero!("executor", self: memory_max, instances_max, starts_max, waiters_max, freeze_after, sleep_max, start_backoff, stop_grace, sweep_interval,
             reconcile_interval);
         require(
             (0.01..=100.0).contains(&self.memory_share),

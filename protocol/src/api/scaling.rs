@@ -26,6 +26,9 @@ pub struct FunctionScaling {
     pub idle_seconds: Option<u64>,
     /// The effective `scaling.freeze`.
     pub freeze: bool,
+    /// The effective `scaling.sleep`.
+    #[serde(default)]
+    pub sleep: bool,
     /// The function's `placement`, if no live node has all its labels; otherwise absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unsatisfied_placement: Option<BTreeMap<String, String>>,
@@ -81,7 +84,7 @@ pub struct ScalingInstance {
     /// The published version. Absent for `$LATEST`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<Version>,
-    /// `busy`, `idle`, `freezing`, `frozen`, `unhealthy` or `stopping`.
+    /// `busy`, `idle`, `freezing`, `frozen`, `sleeping`, `unhealthy` or `stopping`.
     pub state: String,
     /// Milliseconds since the last invocation finished; 0 while the instance is busy.
     pub idle_ms: u64,
@@ -97,7 +100,7 @@ pub struct ScalingInstance {
 pub struct ScalingDecision {
     /// When the decision was made, in milliseconds since 1970.
     pub at_ms: u64,
-    /// `start`, `adopt`, `freeze`, `thaw`, `reclaim`, `stop`, or `fail` for a failed start, freeze or thaw.
+    /// `start`, `adopt`, `freeze`, `sleep`, `thaw`, `reclaim`, `stop`, or `fail` for a failed start, freeze or thaw.
     pub action: String,
     /// The instance; absent for a start.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! Validation and defaults of `scaling.freeze`.
+//! Validation and defaults of `scaling.freeze` and `scaling.sleep`.
 
 use super::{Contract, Function, Invalid, Provider};
 
@@ -21,19 +21,23 @@ impl Function {
     }
 
     pub(super) fn check_freeze(&self) -> Result<(), Invalid> {
-        if !self.scaling().freeze || self.can_freeze() {
-            return Ok(());
-        }
-        let kind = match self.provider {
-            Provider::Container(_) => "the stdio contract".to_owned(),
+        let field = match &self.scaling {
+            _ if self.can_freeze() => return Ok(()),
+            Some(spec) if spec.freeze == Some(true) => "freeze",
+            // `hearth dev` can run a container function as a process, which is stopped instead.
+            Some(spec) if spec.sleep == Some(true) && !self.is_pooled() => "sleep",
+            _ => return Ok(()),
+        };
+        let kind = match self.contract() {
+            Some(Contract::Stdio) => "the stdio contract".to_owned(),
             _ => format!("type {}", self.type_name()),
         };
         Err(Invalid(format!(
-            "scaling.freeze is true, expected false for {kind}: only containers of the http and lambda contracts can be frozen"
+            "scaling.{field} is true, expected false for {kind}: only containers of the http and lambda contracts can be frozen"
         )))
     }
 
-    fn can_freeze(&self) -> bool {
+    pub(super) fn can_freeze(&self) -> bool {
         matches!(self.provider, Provider::Container(_)) && self.is_pooled()
     }
 }
@@ -83,6 +87,40 @@ mod tests {
             function.fill_freeze(Some(&parse("container", "lambda", stored).unwrap()));
             assert_eq!(function.scaling().freeze, expected, "{function:?}");
         }
+    }
+
+    #[test]
+    fn sleep_follows_freeze_and_needs_an_instance_that_could_be_stopped() {
+        for (mut body, expected) in [
+            (json!({}), false),
+            (json!({"scaling": {"sleep": true}}), true),
+            (json!({"scaling": {"freeze": true}}), true),
+            (json!({"scaling": {"freeze": true, "sleep": false}}), false),
+            (json!({"scaling": {"sleep": true, "idleSeconds": 9}}), false),
+            (json!({"scaling": {"sleep": true}, "worker": true}), false),
+            (
+                json!({"scaling": {"sleep": true}, "volumes": {"data": {"path": "/data", "sizeMb": 100}}}),
+                false,
+            ),
+        ] {
+            body["type"] = json!("container");
+            body["provider"] = json!({"image": "hello", "contract": "http"});
+            let function = Function::parse("default", Some("f"), body.to_string().as_bytes());
+            assert_eq!(function.unwrap().scaling().sleep, expected, "{body}");
+        }
+    }
+
+    #[test]
+    fn sleep_has_no_effect_on_a_process_and_is_rejected_without_instances() {
+        let parse = |contract: &str| {
+            let provider = json!({"command": ["a"], "contract": contract});
+            let body = json!({"type": "process", "provider": provider, "scaling": {"sleep": true}});
+            Function::parse("default", Some("f"), body.to_string().as_bytes())
+        };
+        assert!(!parse("http").unwrap().scaling().sleep);
+        let Invalid(why) = parse("stdio").unwrap_err();
+        let expected = "scaling.sleep is true, expected false for the stdio contract";
+        assert!(why.starts_with(expected), "{why}");
     }
 
     #[test]

@@ -26,6 +26,11 @@ pub struct ScalingSpec {
     /// contract. Defaults to `true` for `lambda` containers. An update without the field keeps the stored value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze: Option<bool>,
+    /// Whether an idle instance sleeps instead of being stopped: it is frozen, and reserves only the memory that it uses. Only for
+    /// containers with the `http` or `lambda` contract. Defaults to the value of `freeze`. Processes, workers, and functions with volumes
+    /// or `idleSeconds`, never sleep.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sleep: Option<bool>,
 }
 
 /// The effective scaling of a function.
@@ -39,16 +44,18 @@ pub struct Scaling {
     pub idle: Option<Duration>,
     /// Whether idle instances are frozen.
     pub freeze: bool,
+    /// Whether idle instances sleep instead of being stopped.
+    pub sleep: bool,
 }
 
 impl Function {
     /// The effective scaling.
     pub fn scaling(&self) -> Scaling {
         let spec = self.scaling.clone().unwrap_or_default();
+        let is_resident = self.worker || self.has_volumes();
+        let may_sleep = !is_resident && spec.idle_seconds.is_none();
         Scaling {
-            min: spec
-                .min
-                .unwrap_or_else(|| (self.worker || self.has_volumes()).into()),
+            min: spec.min.unwrap_or_else(|| is_resident.into()),
             max: if self.has_volumes() {
                 1
             } else {
@@ -56,6 +63,7 @@ impl Function {
             },
             idle: spec.idle_seconds.map(u64::from).map(Duration::from_secs),
             freeze: spec.freeze.unwrap_or(false),
+            sleep: may_sleep && spec.sleep.or(spec.freeze) == Some(true) && self.can_freeze(),
         }
     }
 }

@@ -111,7 +111,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("sandbox::SandboxSpec", CAPABILITIES, "capabilities"),
     ("sandbox::SandboxSpec", USER_NAMESPACE, "user_namespace"),
     ("sandbox::SandboxSpec", Harmless, "read_only_root network user init short_names"),
-    ("scaling::ScalingSpec", Harmless, "min max idle_seconds freeze"),
+    ("scaling::ScalingSpec", Harmless, "min max idle_seconds freeze sleep"),
     ("schedule::ScheduleRecord", Harmless, "space schedule_id cron time_zone every function_id event_type data missed enabled"),
     ("schedule::ScheduleRecord", Harmless, "alias overlap metadata"),
     ("certificate::UploadedCertificate", Harmless, "space host chain sealed version"),

@@ -43,6 +43,7 @@ const MEMBER_FIELDS: &[&str] = &[
     "scaling.idleSeconds",
     "scaling.max",
     "scaling.min",
+    "scaling.sleep",
 ];
 
 /// Returns the path of the first field that differs from the previous record and that only admins may change.

@@ -265,7 +265,7 @@ fn members_change_only_listed_fields_of_a_privileged_function() {
         ("limits", limits, None),
         ("limits", json!({}), None),
         ("delivery", delivery, None),
-        ("scaling", json!({"min": 1, "max": 2, "idleSeconds": 9, "freeze": true}), None),
+        ("scaling", json!({"min": 1, "max": 2, "idleSeconds": 9, "freeze": true, "sleep": true}), None),
         ("durable", json!({"executionTimeoutSeconds": 9, "retentionDays": 9}), None),
         ("eventFormat", json!("envelope"), None),
         ("health", json!("/up"), None),

@@ -83,6 +83,7 @@ fn from_options(
             max: args.max,
             idle_seconds: args.idle_seconds,
             freeze: args.freeze,
+            sleep: args.sleep,
         }),
         delivery: unless_default(DeliverySpec {
             idempotent: args.idempotent.then_some(true),

@@ -88,7 +88,7 @@ pub struct RegisterArgs {
     /// Read the whole record from a JSON file, `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = [
         "contract", "port", "env", "secret", "command", "arguments", "memory_mb", "cpus", "disk_mb", "timeout_ms", "concurrency",
-        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "placement", "idempotent", "attempts", "max_age_seconds", "retry_on", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format", "durable", "execution_timeout_seconds", "retention_days",
+        "body_bytes", "rate", "burst", "concurrent", "min", "max", "idle_seconds", "freeze", "sleep", "placement", "idempotent", "attempts", "max_age_seconds", "retry_on", "on_success", "on_failure", "hops_max", "read_only_root", "capability", "no_network", "event_format", "durable", "execution_timeout_seconds", "retention_days",
         "health", "health_host", "health_command", "start_timeout_seconds",
     ])]
     pub(super) file: Option<PathBuf>,
@@ -200,6 +200,10 @@ pub struct RegisterArgs {
     /// Freeze idle containers until their next invocation [default: true for the lambda contract]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = SCALING)]
     pub(super) freeze: Option<bool>,
+
+    /// Let idle containers sleep instead of stopping them [default: the value of --freeze]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = SCALING)]
+    pub(super) sleep: Option<bool>,
 
     /// Run instances only on nodes that have this label; repeatable
     #[arg(long, value_name = "LABEL=VALUE", value_parser = pair, help_heading = SCALING)]
@@ -476,6 +480,9 @@ fn warn_of_ignored_options(options: &Options, args: &RegisterArgs) {
     if args.contract == Some(Contract::Stdio) && (args.min > Some(0) || args.idle_seconds.is_some())
     {
         warnings.add("--min and --idle-seconds have no effect with --contract stdio, which starts the program for each invocation");
+    }
+    if args.sleep == Some(true) && args.idle_seconds.is_some() {
+        warnings.add("--sleep has no effect with --idle-seconds, which stops idle instances");
     }
     if options.timeout.is_some() && args.timeout_ms.is_none() && args.file.is_none() {
         warnings.add(

@@ -138,6 +138,7 @@ fn summary(report: &FunctionScaling, is_worker: bool) -> String {
     }
     let kept = match report.idle_seconds {
         Some(seconds) => format!("stopped after {seconds} s without a call"),
+        None if report.sleep => "kept by demand and then asleep".into(),
         None => "kept by demand".into(),
     };
     let frozen = if report.freeze {

@@ -65,12 +65,12 @@ fn register_sends_only_what_was_set() {
 fn register_sends_every_option() {
     check_record(
         "f --image i --contract http --port 9000 --command serve fast --memory-mb 64 --cpus 0.5 --disk-mb 512 --timeout-ms 1000 \
-         --concurrency 8 --body-bytes 1024 --min 1 --max 4 --idle-seconds 30 --freeze --idempotent --hops-max 0 --read-only-root \
+         --concurrency 8 --body-bytes 1024 --min 1 --max 4 --idle-seconds 30 --freeze --sleep=false --idempotent --hops-max 0 --read-only-root \
          --capability NET_BIND_SERVICE --capability CHOWN --no-network --placement disk=ssd --event-format cloudevents-structured",
         json!({"space":"default","functionId":"f","type":"container",
             "provider":{"image":"i","contract":"http","port":9000,"command":["serve","fast"]},
             "limits":{"memoryMb":64,"cpus":0.5,"diskMb":512,"timeoutMs":1000,"concurrency":8,"bodyBytes":1024},
-            "scaling":{"min":1,"max":4,"idleSeconds":30,"freeze":true},
+            "scaling":{"min":1,"max":4,"idleSeconds":30,"freeze":true,"sleep":false},
             "delivery":{"idempotent":true,"hopsMax":0},
             "sandbox":{"readOnlyRoot":true,"capabilities":["NET_BIND_SERVICE","CHOWN"],"network":false},
             "placement":{"disk":"ssd"},"eventFormat":"cloudevents-structured"}),

@@ -46,6 +46,7 @@ pub(super) async fn read(
         max: scaling.max,
         idle_seconds: scaling.idle.map(|idle| idle.as_secs()),
         freeze: scaling.freeze,
+        sleep: scaling.sleep,
         unsatisfied_placement: is_unsatisfied.then(|| function.placement.clone()),
         nodes,
     }))

@@ -1,5 +1,6 @@
 //! The control group of a container: limits, freezing and reclaiming memory, with cgroup v2 or v1.
 
+mod connections;
 mod mounts;
 mod usage;
 

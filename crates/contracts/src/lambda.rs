@@ -24,6 +24,7 @@ mod telemetry;
 mod unfinished;
 
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,6 +73,7 @@ pub struct LambdaInstance {
     instance: Arc<Instance>,
     /// Stops the server when it is dropped. With extensions, the server runs until the instance exits: they still get `SHUTDOWN`.
     _closes: Option<DropGuard>,
+    runtime_api: SocketAddr,
 }
 
 /// State that an instance shares with streamed responses, which outlive their call.
@@ -122,7 +124,7 @@ impl Lambda {
 }
 
 impl LambdaInstance {
-    fn new(instance: Arc<Instance>, closes: DropGuard) -> Self {
+    fn new(instance: Arc<Instance>, closes: DropGuard, runtime_api: SocketAddr) -> Self {
         let closes = if instance.shared.extensions.is_used() {
             instance.end.stop_notice.require();
             closes.disarm();
@@ -133,6 +135,7 @@ impl LambdaInstance {
         Self {
             instance,
             _closes: closes,
+            runtime_api,
         }
     }
 }
@@ -356,6 +359,10 @@ impl Invoke for LambdaInstance {
 
     fn on_slot_freed(&self, notify: Box<dyn Fn() + Send + Sync>) {
         let _ = self.instance.shared.slot_freed.set(SlotFreed(notify));
+    }
+
+    fn runtime_api(&self) -> Option<SocketAddr> {
+        Some(self.runtime_api)
     }
 
     fn is_working(&self) -> bool {

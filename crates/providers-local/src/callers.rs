@@ -102,6 +102,12 @@ impl Callers {
         self.0.local.port()
     }
 
+    /// Whether an address is the `HEARTH_URL` of some instances.
+    #[cfg(any(feature = "docker", feature = "native"))]
+    pub(crate) fn is_listening_at(&self, address: SocketAddr) -> bool {
+        address.port() == self.port() && self.0.is_listening.lock().contains_key(&address.ip())
+    }
+
     /// The private names, once a runtime of containers has started them.
     pub(crate) fn names(&self) -> &OnceLock<Arc<Names>> {
         &self.0.names

@@ -13,6 +13,8 @@ pub(crate) mod reference;
 #[cfg(any(feature = "docker", feature = "native"))]
 pub(crate) mod registry;
 #[cfg(any(feature = "docker", feature = "native"))]
+pub(crate) mod sleep;
+#[cfg(any(feature = "docker", feature = "native"))]
 pub(crate) mod stored;
 pub(crate) mod user;
 #[cfg(any(feature = "docker", feature = "native"))]

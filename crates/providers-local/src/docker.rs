@@ -306,6 +306,17 @@ impl Launch for Docker {
         usage::measure(&self.shared.engine, id).await
     }
 
+    async fn check_sleep(
+        &self,
+        id: &InstanceId,
+        runtime_api: Option<std::net::SocketAddr>,
+    ) -> Result<u64, String> {
+        let freezer = self.shared.instances.freezer(id);
+        let cgroup = freezer.map_err(|error| error.to_string())?.cgroup().await;
+        let cgroup = cgroup.ok_or("the node has no access to its cgroup")?;
+        crate::containers::sleep::check(&self.shared.setup, cgroup, runtime_api).await
+    }
+
     async fn reclaim_memory(&self, id: &InstanceId) -> Option<u64> {
         let freezer = self.shared.instances.freezer(id).ok()?;
         freezer.reclaim_memory().await

@@ -309,6 +309,15 @@ impl Launch for Native {
         blocking(&self.0.setup.tasks, measure).await
     }
 
+    async fn check_sleep(
+        &self,
+        id: &InstanceId,
+        runtime_api: Option<std::net::SocketAddr>,
+    ) -> Result<u64, String> {
+        let instance = self.instance(id).map_err(|error| error.to_string())?;
+        crate::containers::sleep::check(&self.0.setup, instance.cgroup.clone(), runtime_api).await
+    }
+
     async fn reclaim_memory(&self, id: &InstanceId) -> Option<u64> {
         let instance = self.instance(id).ok()?;
         let reclaimed = blocking(&self.0.setup.tasks, move || {

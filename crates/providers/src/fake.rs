@@ -70,6 +70,8 @@ pub struct FreezerScript {
     pub fails_thaw: bool,
     /// The bytes that an instance uses after a reclaim; `None` if nothing can be reclaimed.
     pub resident_bytes: Option<u64>,
+    /// The bytes that a sleeping instance uses; `None` if a connection prevents sleep.
+    pub sleeping_bytes: Option<u64>,
 }
 
 /// How commands inside instances behave.
@@ -528,6 +530,15 @@ impl Launch for FakeProvider {
     async fn thaw(&self, id: &InstanceId) -> Result<(), Error> {
         self.script().counts.thaws += 1;
         self.set_frozen(id, false).await
+    }
+
+    async fn check_sleep(
+        &self,
+        _: &InstanceId,
+        _: Option<std::net::SocketAddr>,
+    ) -> Result<u64, String> {
+        let bytes = self.script().freezer.sleeping_bytes;
+        bytes.ok_or_else(|| "it has a connection".to_owned())
     }
 
     async fn reclaim_memory(&self, _: &InstanceId) -> Option<u64> {

@@ -270,6 +270,19 @@ pub trait Launch: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
+    /// Checks that a frozen instance can stay frozen for long, and returns the bytes of memory that it uses.
+    /// `runtime_api` is its [`Invoke::runtime_api`].
+    ///
+    /// # Errors
+    /// Why it cannot sleep, as a clause about the instance.
+    async fn check_sleep(
+        &self,
+        _id: &InstanceId,
+        _runtime_api: Option<SocketAddr>,
+    ) -> Result<u64, String> {
+        Err("its provider cannot measure it".to_owned())
+    }
+
     /// Asks the kernel to reclaim as much of a frozen instance's memory as possible. Returns the bytes still in use, or
     /// `None` if memory cannot be reclaimed.
     async fn reclaim_memory(&self, _id: &InstanceId) -> Option<u64> {
@@ -457,6 +470,11 @@ pub trait Invoke: Send + Sync + fmt::Debug + 'static {
 
     /// Where this node reaches the `port` of the instance, while that runs.
     fn private_address(&self) -> Option<SocketAddr> {
+        None
+    }
+
+    /// The address of the Lambda Runtime API, to which an idle instance stays connected.
+    fn runtime_api(&self) -> Option<SocketAddr> {
         None
     }
 

@@ -13,6 +13,7 @@ pub(super) const SLOW: FreezerScript = FreezerScript {
     fails_freeze: false,
     fails_thaw: false,
     resident_bytes: None,
+    sleeping_bytes: None,
 };
 
 pub(super) fn report(node: &TestNode, id: &str) -> NodeScaling {

@@ -188,6 +188,7 @@ impl Server {
         super::LambdaInstance::new(
             Arc::new(Instance::new(self.shared, function, running, end)),
             self.closes,
+            self.address,
         )
     }
 }

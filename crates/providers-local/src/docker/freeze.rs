@@ -60,11 +60,17 @@ impl Freezer {
         Ok(())
     }
 
+    /// The cgroup through which the container was frozen; `None` if the engine paused it.
+    pub(super) async fn cgroup(&self) -> Option<Cgroup> {
+        match self.0.lock().await.method.clone()? {
+            Method::Cgroup(cgroup) => Some(cgroup),
+            Method::Pause => None,
+        }
+    }
+
     /// Returns the bytes that remain in use. The engine's API cannot reclaim memory.
     pub(super) async fn reclaim_memory(&self) -> Option<u64> {
-        let Method::Cgroup(cgroup) = self.0.lock().await.method.clone()? else {
-            return None;
-        };
+        let cgroup = self.cgroup().await?;
         let reclaimed = blocking(move || cgroup.reclaim_memory()).await;
         reclaimed
             .inspect_err(|error| tracing::debug!(%error, "memory of a container not reclaimed"))

@@ -452,7 +452,6 @@ impl Startup {
             (settings.schedules.clone(), settings.secrets.clone()),
         )
         .with_access(AccessRules::new(settings))
-        .with_managed_etcd(settings.machine.managed)
         .with_versions(settings.versions.clone())
         .with_packages(parts.packages.clone())
         .with_quotas(parts.quotas.clone())

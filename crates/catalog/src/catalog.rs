@@ -45,8 +45,6 @@ pub struct Catalog {
     pub(crate) access: Arc<AccessRules>,
     /// Whether changes are made for an admin; see [`Catalog::on_behalf_of`].
     pub(crate) is_admin: bool,
-    /// Whether the nodes run etcd themselves.
-    pub(crate) has_managed_etcd: bool,
     pub(crate) image_checks: Arc<ImageChecks>,
     /// Serializes this node's changes that would otherwise all conflict with each other.
     pub(crate) exclusive_changes: Arc<Semaphore>,
@@ -78,7 +76,6 @@ impl Catalog {
             vault,
             access: Arc::default(),
             is_admin: false,
-            has_managed_etcd: false,
             image_checks: Arc::default(),
             exclusive_changes: Arc::new(Semaphore::new(1)),
             is_staged: false,
@@ -96,15 +93,6 @@ impl Catalog {
     #[must_use]
     pub fn with_versions(self, versions: VersionsSettings) -> Self {
         Self { versions, ..self }
-    }
-
-    /// Sets whether the nodes manage etcd themselves, which allows larger releases.
-    #[must_use]
-    pub fn with_managed_etcd(self, has_managed_etcd: bool) -> Self {
-        Self {
-            has_managed_etcd,
-            ..self
-        }
     }
 
     /// Returns a catalog whose changes succeed only while the store has the key `lease`.
@@ -129,11 +117,6 @@ impl Catalog {
     /// What members may store.
     pub fn access(&self) -> &AccessRules {
         &self.access
-    }
-
-    /// Whether the nodes run etcd themselves.
-    pub fn has_managed_etcd(&self) -> bool {
-        self.has_managed_etcd
     }
 
     /// Encrypts and stores secrets, and finds the functions that use them.

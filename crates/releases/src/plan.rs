@@ -15,17 +15,14 @@ use protocol::{
     Alias, ApplicationName, Domain, ErrorCode, Function, FunctionId, PublishedVersion, Reason,
     Record, ScheduleRecord, Space, Subscription, Version,
 };
-use store::{ETCD_OPERATIONS_MAX, Entry, Transaction};
+use store::{Entry, LARGE_OPERATIONS_MAX, Transaction};
 
 use crate::Releases;
 use crate::releases::in_field;
 
-/// The maximum number of writes, and of preconditions, in one step of a release. The remainder of etcd's limit is
-/// reserved for the application's own records and the store's.
-const OPERATIONS_MAX: usize = ETCD_OPERATIONS_MAX - 8;
-
-/// The limit for the embedded store, and for a managed etcd, which is configured to allow 2,048 operations.
-const OWN_STORE_OPERATIONS_MAX: usize = 2000;
+/// The maximum number of writes, and of preconditions, in one step of a release. The remainder of the store's limit is
+/// reserved for the application's own records.
+const OPERATIONS_MAX: usize = LARGE_OPERATIONS_MAX - 48;
 
 /// A snapshot of the applications in a space, used to decide which one owns a record.
 #[derive(Debug)]
@@ -501,18 +498,12 @@ pub(crate) async fn live_target(
 impl Releases {
     /// Converts a staged transaction to a change, unless it exceeds the store's operation limit.
     pub(crate) fn check_size(&self, transaction: Transaction) -> Result<Change, Error> {
-        let is_own = self.catalog.store().etcd().is_none() || self.catalog.has_managed_etcd();
-        let max = if is_own {
-            OWN_STORE_OPERATIONS_MAX
-        } else {
-            OPERATIONS_MAX
-        };
         let count = self.catalog.operation_count(&transaction);
-        if count > max {
+        if count > OPERATIONS_MAX {
             let why = format!(
-                "the release needs {count} operations in one store transaction, expected at most {max}: each \
-                 new or changed function needs about 4 and each other record 2 to 4, so deploy the changes in \
-                 parts"
+                "the release needs {count} operations in one store transaction, expected at most \
+                 {OPERATIONS_MAX}: each new or changed function needs about 4 and each other record 2 to 4, so \
+                 deploy the changes in parts"
             );
             return Err(refused(ErrorCode::InvalidRequest, why));
         }

@@ -35,8 +35,8 @@ mod urls;
 
 pub use attempts::{Attempt, Attempts};
 pub use compaction::{CompactionSchedule, StorageUsage};
-pub(crate) use fault::is_revision_gone;
 pub use fault::{Fault, FaultKind};
+pub(crate) use fault::{is_key_missing, is_revision_gone};
 pub use health::{MemberHealth, MemberStatus};
 pub use listing::RangeListing;
 pub use member::Member;

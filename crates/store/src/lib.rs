@@ -13,7 +13,7 @@
 //!   in the same way.
 //! - A watch reports every commit once and in order, or sends `Reset` with the full state. It never skips, because
 //!   followers would stay out of date permanently.
-//! - Only [`Follower`] lists and then watches a prefix, because changes are easily lost between the two steps.
+//! - Only [`Follower`] and [`EmptyRange`] list and then watch a prefix, because changes are easily lost between the two steps.
 //! - No invocation waits for the store, so that functions keep serving during a store outage.
 //! - Only [`History`] decides that the store was restored or wiped. Every watch then sends `Reset`, so a
 //!   follower must replace all its state and must not assume that revisions increase.
@@ -28,6 +28,7 @@ pub mod clock;
 #[cfg(any(test, feature = "test-util"))]
 pub mod conformance;
 mod damage;
+mod empty_range;
 pub mod etcd;
 mod follower;
 mod group_commit;
@@ -40,11 +41,13 @@ mod store;
 pub use backend::FaultyStore;
 pub use backend::{EmbeddedStore, EtcdStore, MemoryStore};
 pub use damage::{damaged_keys, report_damage};
+pub use empty_range::EmptyRange;
 pub use follower::Follower;
 pub use group_commit::GroupCommit;
 pub use group_read::GroupRead;
 pub use history::{Checkpoint, Comparison, Epoch, History};
 pub use store::{
-    Change, ETCD_OPERATIONS_MAX, Entry, Error, Listing, OPERATIONS_MAX, Precondition, Revision,
-    Store, Transaction, WATCH_BUFFER, Watch, WatchEvent, Write, unless_conflict,
+    Change, ETCD_OPERATIONS_MAX, Entry, Error, LARGE_OPERATIONS_MAX, Listing, OPERATIONS_MAX,
+    Precondition, Revision, Store, Transaction, WATCH_BUFFER, Watch, WatchEvent, Write,
+    unless_conflict,
 };

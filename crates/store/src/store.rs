@@ -140,9 +140,12 @@ pub const WATCH_BUFFER: usize = 256;
 /// The default limit of etcd on the operations in a transaction. Batches for a [`Store`] use [`OPERATIONS_MAX`].
 pub const ETCD_OPERATIONS_MAX: usize = 128;
 
-/// The number of operations that every store accepts in one request. They are nested in the etcd request, which lowers
-/// etcd's default limit to 125.
+/// The number of operations in a batch. They are nested in the etcd request, which lowers etcd's default limit to 125.
 pub const OPERATIONS_MAX: usize = 120;
+
+/// The number of writes, and separately of preconditions, that every store commits atomically. Beyond [`OPERATIONS_MAX`], a
+/// conflict costs etcd further requests.
+pub const LARGE_OPERATIONS_MAX: usize = 2_048;
 
 /// The cluster's records. Every backend passes the same conformance suite.
 #[boxed_async]
@@ -218,6 +221,15 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
         Ok(self.list(prefix).await?.entries.len())
     }
 
+    /// Reads the current revision, for example to watch only later changes.
+    ///
+    /// # Errors
+    /// Fails if the store does not respond in time.
+    async fn revision(&self) -> Result<Revision, Error> {
+        // No record has this prefix.
+        Ok(self.list(".").await?.revision)
+    }
+
     /// Whether a transaction may have [`Precondition::FewerThan`]. Otherwise a limit on a count needs a guard record.
     fn checks_counts(&self) -> bool {
         false
@@ -279,9 +291,8 @@ pub trait Store: Send + Sync + std::fmt::Debug + 'static {
     /// # Errors
     /// Fails if the store does not respond in time.
     async fn compare_history(&self, known: Option<Checkpoint>) -> Result<Comparison, Error> {
-        // No record has this prefix: only the revision is needed.
         let current = Checkpoint {
-            revision: self.list(".").await?.revision,
+            revision: self.revision().await?,
             ..Checkpoint::default()
         };
         Ok(Comparison::new(known.as_ref(), current))

@@ -93,9 +93,9 @@ impl Completions {
     async fn current_revision(&self) -> Revision {
         let mut backoff = OUTAGE_BACKOFF;
         loop {
-            // No record has this prefix. Errors are not logged, because the waiting requests report them.
-            if let Ok(listing) = self.store.list(".").await {
-                return listing.revision;
+            // Errors are not logged, because the waiting requests report them.
+            if let Ok(revision) = self.store.revision().await {
+                return revision;
             }
             backoff.sleep().await;
         }

@@ -175,6 +175,10 @@ impl Store for EtcdStore {
         self.cluster.count(prefix).await
     }
 
+    async fn revision(&self) -> Result<Revision, Error> {
+        self.cluster.revision().await
+    }
+
     async fn commit(&self, transaction: Transaction) -> Result<Revision, Error> {
         self.cluster.commit(transaction).await
     }

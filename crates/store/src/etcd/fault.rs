@@ -143,6 +143,14 @@ pub(crate) fn is_revision_gone(error: &etcd_client::Error) -> bool {
     status.code() == Code::OutOfRange && (says("compacted") || says("future revision"))
 }
 
+/// Whether etcd rejected a write that would have kept the value of a missing key.
+pub(crate) fn is_key_missing(error: &etcd_client::Error) -> bool {
+    let etcd_client::Error::GRpcStatus(status) = error else {
+        return false;
+    };
+    status.code() == Code::InvalidArgument && status.message().contains("key not found")
+}
+
 /// Whether authentication is off in etcd.
 pub(super) fn is_authentication_off(error: &etcd_client::Error) -> bool {
     let etcd_client::Error::GRpcStatus(status) = error else {

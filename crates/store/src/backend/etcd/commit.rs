@@ -7,23 +7,29 @@
 //!
 //! Two concurrent transactions with the same marker can overwrite each other's number. The marker's revision reveals
 //! this, and the outcome is then reported as unknown.
+//!
+//! A transaction that exceeds etcd's limit on operations is sent as several nested ones, which etcd applies atomically.
 
 use std::sync::Arc;
 
 use etcd_client::{
-    Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse,
+    Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 use protocol::Effect;
 
 use super::Cluster;
-use crate::etcd::{FaultKind, Member, refused};
-use crate::{Error, Precondition, Revision, Transaction, Write};
+use crate::etcd::{FaultKind, Member, is_key_missing, refused};
+use crate::{Error, OPERATIONS_MAX, Precondition, Revision, Transaction, Write};
 
 /// The number of marker records of one cluster; more of them make collisions rarer.
 const MARKERS: u32 = 1024;
 
 /// The most bytes that a deletion may write to other records, such as guards, and still work while etcd is out of space.
 const DELETION_PUT_BYTES_MAX: usize = 4096;
+
+/// The writes, and the preconditions, in each part of a large transaction. etcd's default limit of 128 applies to the number of
+/// parts plus the length of one part, so this allows almost 4,000.
+const PART_LEN: usize = 60;
 
 /// The result of an attempt.
 enum CommitOutcome {
@@ -43,7 +49,12 @@ impl Cluster {
         let mut may_have_happened = false;
         let mut attempts = self.members.attempts();
         while let Some(attempt) = attempts.next().await {
-            let call = self.send(Arc::clone(&attempt.member), request.clone(), &transaction);
+            let call = self.send(
+                Arc::clone(&attempt.member),
+                request.clone(),
+                &transaction,
+                &marker,
+            );
             match attempt.run(call).await {
                 Ok(CommitOutcome::Written(revision)) => {
                     attempts.answered();
@@ -92,10 +103,8 @@ impl Cluster {
         number: &[u8],
     ) -> Result<Txn, Error> {
         let mut compares = Vec::with_capacity(transaction.preconditions.len());
-        let mut reads = vec![TxnOp::get(marker, None)];
         for (key, precondition) in &transaction.preconditions {
             let key = self.full_key(key);
-            let mut read = GetOptions::new().with_keys_only();
             compares.push(match precondition {
                 Precondition::Absent => Compare::create_revision(key.clone(), CompareOp::Equal, 0),
                 Precondition::Present => {
@@ -106,7 +115,6 @@ impl Cluster {
                 }
                 Precondition::NoneAfter(revision) => {
                     let next = signed(*revision)?.saturating_add(1);
-                    read = read.with_prefix().with_min_mod_revision(next).with_limit(1);
                     Compare::mod_revision(key.clone(), CompareOp::Less, next).with_prefix()
                 }
                 Precondition::FewerThan(max) => {
@@ -115,16 +123,20 @@ impl Cluster {
                     )));
                 }
             });
-            reads.push(TxnOp::get(key, Some(read)));
         }
         let mut writes = vec![TxnOp::put(marker, number, None)];
         writes.extend(transaction.writes.iter().map(|write| match write {
             Write::Put(key, value) => TxnOp::put(self.full_key(key), &value[..], None),
             Write::Delete(key) => TxnOp::delete(self.full_key(key), None),
         }));
-        // Keep these three lists on the innermost level, because etcd's operation limit counts only the longest list
-        // of each level.
-        let guarded = Txn::new().when(compares).and_then(writes).or_else(reads);
+        let guarded = if is_large(transaction) {
+            Txn::new().and_then(split(&compares, &writes, marker))
+        } else {
+            // Keep these three lists on the innermost level, because etcd's operation limit counts only the longest list
+            // of each level.
+            let reads = self.conflict_reads(transaction, marker);
+            Txn::new().when(compares).and_then(writes).or_else(reads)
+        };
         let once = Txn::new()
             .when([Compare::value(marker, CompareOp::Equal, number)])
             .and_then([TxnOp::get(marker, None)])
@@ -137,13 +149,41 @@ impl Cluster {
             .or_else(Vec::from_iter(counted)))
     }
 
+    /// The reads that explain a conflict: first the marker, and then the key of each precondition.
+    fn conflict_reads(&self, transaction: &Transaction, marker: &str) -> Vec<TxnOp> {
+        let mut reads = vec![TxnOp::get(marker, None)];
+        for (key, precondition) in &transaction.preconditions {
+            let mut read = GetOptions::new().with_keys_only();
+            if let Precondition::NoneAfter(revision) = precondition {
+                let next = revision.0.cast_signed().saturating_add(1);
+                read = read.with_prefix().with_min_mod_revision(next).with_limit(1);
+            }
+            reads.push(TxnOp::get(self.full_key(key), Some(read)));
+        }
+        reads
+    }
+
     async fn send(
         &self,
         member: Arc<Member>,
         request: Txn,
         transaction: &Transaction,
+        marker: &str,
     ) -> Result<CommitOutcome, etcd_client::Error> {
-        let response = member.kv().await?.txn(request).await?;
+        let mut client = member.kv().await?;
+        let response = match client.txn(request).await {
+            Err(error) if is_key_missing(&error) => {
+                // A part of a large transaction has aborted it, and an error carries no results.
+                let mut answers = Vec::new();
+                let reads = self.conflict_reads(transaction, marker);
+                for reads in reads.chunks(OPERATIONS_MAX) {
+                    let response = client.txn(Txn::new().and_then(reads)).await?;
+                    answers.extend(response.op_responses());
+                }
+                return Ok(conflict(transaction, &answers));
+            }
+            response => response?,
+        };
         let revision = self.record_header(response.header());
         let once = nested(response.op_responses())?;
         if once.succeeded() {
@@ -157,13 +197,43 @@ impl Cluster {
         if guarded.succeeded() {
             return Ok(CommitOutcome::Written(revision));
         }
-        let answers = guarded.op_responses();
-        let marker = answers.first().and_then(first_record);
-        let key = refused_key(transaction, answers.get(1..).unwrap_or_default());
-        Ok(CommitOutcome::Refused {
-            key,
-            marked_at: marker.map_or(0, |marker| marker.mod_revision()),
-        })
+        Ok(conflict(transaction, &guarded.op_responses()))
+    }
+}
+
+fn is_large(transaction: &Transaction) -> bool {
+    transaction
+        .writes
+        .len()
+        .max(transaction.preconditions.len())
+        > OPERATIONS_MAX
+}
+
+/// Divides a transaction into parts that all take effect, or none.
+///
+/// A part's comparisons select only its own branch. If they fail, the part therefore tries to keep the value of a key that
+/// never exists. etcd evaluates all comparisons and validates the selected operations before it writes, so it rejects the
+/// entire request.
+fn split(compares: &[Compare], writes: &[TxnOp], marker: &str) -> Vec<TxnOp> {
+    let part = |index| {
+        let keep_value = PutOptions::new().with_ignore_value();
+        let abort = TxnOp::put(format!("{marker}.abort-{index}"), "", Some(keep_value));
+        let part = Txn::new()
+            .when(compares.chunks(PART_LEN).nth(index).unwrap_or_default())
+            .and_then(writes.chunks(PART_LEN).nth(index).unwrap_or_default())
+            .or_else([abort]);
+        TxnOp::txn(part)
+    };
+    let len = compares.len().max(writes.len());
+    (0..len.div_ceil(PART_LEN)).map(part).collect()
+}
+
+/// Interprets the results of [`Cluster::conflict_reads`].
+fn conflict(transaction: &Transaction, answers: &[TxnOpResponse]) -> CommitOutcome {
+    let marker = answers.first().and_then(first_record);
+    CommitOutcome::Refused {
+        key: refused_key(transaction, answers.get(1..).unwrap_or_default()),
+        marked_at: marker.map_or(0, |marker| marker.mod_revision()),
     }
 }
 

@@ -201,6 +201,23 @@ impl Etcd {
             .await;
     }
 
+    /// The number of key ranges that this member has read since its start.
+    ///
+    /// # Panics
+    /// When etcd does not respond.
+    pub async fn reads(&self) -> f64 {
+        let metrics = http::get(&self.address(), "/metrics").await;
+        let metrics = metrics.expect("etcd serves its metrics");
+        // etcd 3.4 has `debugging` in the name.
+        let counts = metrics.lines().filter_map(|line| {
+            let (_, count) = line
+                .strip_prefix("etcd_")?
+                .split_once("mvcc_range_total ")?;
+            count.parse().ok()
+        });
+        counts.reduce(f64::max).expect("etcd counts its reads")
+    }
+
     /// Runs etcdctl and returns what it printed.
     ///
     /// # Panics

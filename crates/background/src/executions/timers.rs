@@ -11,7 +11,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use protocol::{Component, Effect, ErrorCode, ExecutionId, Failure};
 use queue::Delivery;
-use store::{Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict};
+use store::{
+    EmptyRange, Entry, Error as StoreError, Precondition, Transaction, Write, unless_conflict,
+};
 use support::clock;
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::watch;
@@ -74,23 +76,30 @@ impl DelayTimers {
 
     async fn follow_due(&self, paused: &watch::Receiver<bool>) {
         let mut failures = FailureLog::default();
+        let store = self.executions.store();
+        let timers = EmptyRange::new(TIMERS);
+        let key_at = |at_ms| timer_key(at_ms, "");
         loop {
-            let pause = if is_active(paused) {
+            let next_poll_ms = now_ms() + POLL_INTERVAL_MS;
+            let pause = if is_active(paused)
+                && !timers.is_empty_before(store, next_poll_ms, key_at).await
+            {
                 next_pause(self.release_due(now_ms()).await, &mut failures)
             } else {
                 POLL_INTERVAL
             };
             tokio::select! {
                 () = sleep(pause) => {}
-                () = self.executions.timer_stored.notified() => {}
+                () = self.executions.timer_stored.notified() => timers.forget().await,
             }
         }
     }
 
     async fn follow_overdue(&self, paused: &watch::Receiver<bool>) {
         let mut failures = FailureLog::default();
+        let overdue = EmptyRange::new(OVERDUE);
         loop {
-            let pause = if is_active(paused) {
+            let pause = if is_active(paused) && !overdue.is_empty(self.executions.store()).await {
                 next_pause(self.release_overdue().await, &mut failures)
             } else {
                 OVERDUE_PAUSES.0

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use protocol::{FunctionId, Space};
 use serde::{Deserialize, Serialize};
-use store::{Error as StoreError, Precondition, Transaction, Write};
+use store::{EmptyRange, Error as StoreError, Precondition, Transaction, Write};
 use support::clock::{self, now_ms};
 use support::failure_log::{FailureLog, FailureSummary};
 use tokio::sync::watch;
@@ -96,9 +96,12 @@ impl GroupDispatcher {
 
     async fn follow_timers(&self, paused: &watch::Receiver<bool>) {
         let mut failures = FailureLog::default();
+        let store = &*self.groups.store;
+        let timers = EmptyRange::new(TIMERS);
+        let key_at = |at_ms| key(at_ms, "");
         loop {
             let is_active = !*paused.borrow() && clock::is_known();
-            if is_active {
+            if is_active && !timers.is_empty_before(store, now_ms(), key_at).await {
                 match self.fire_timers(now_ms()).await {
                     Ok(true) => continue,
                     Ok(false) => {}

@@ -10,7 +10,7 @@
 //! # Layout
 //! `keys.rs` defines the keys, and `transaction.rs` changes them. `accept.rs` adds deliveries, `held.rs` is the
 //! in-memory state, and `audit.rs` compares it with etcd. Background tasks renew the session (`session.rs`), write
-//! changes (`writer.rs`), watch the other nodes (`cluster_view.rs`) and clean up (`maintenance.rs`). `takeover.rs` and
+//! changes (`writer.rs`), watch the other nodes (`cluster_view.rs`, `idle.rs`) and clean up (`maintenance.rs`). `takeover.rs` and
 //! `handover.rs` move deliveries between nodes, `cancel.rs` cancels them on any node, and `dead.rs` manages dead
 //! letters, which `dead_index.rs` counts by function.
 
@@ -46,6 +46,7 @@ mod dead;
 mod dead_index;
 mod handover;
 mod held;
+mod idle;
 mod import;
 mod keys;
 mod maintenance;

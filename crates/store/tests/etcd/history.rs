@@ -105,6 +105,25 @@ async fn deleting_all_keys_is_another_history() {
     assert_ne!(store.history().verify(&store).await.unwrap(), before);
 }
 
+#[tokio::test]
+async fn comparison_after_a_few_commits_takes_one_read() {
+    let etcd = Etcd::temporary().await;
+    let store = connect(&settings([etcd.url()])).await;
+    let mut counts = Vec::new();
+    for _ in 0..10 {
+        store.put("k", "1".into(), None).await.unwrap();
+        let before = etcd.reads().await;
+        let epoch = store.history().verify(&store).await.unwrap();
+        assert_eq!(epoch.began_at_ms, None);
+        counts.push(etcd.reads().await - before);
+    }
+    // A commit may reuse the marker of the one before it.
+    assert!(
+        counts.iter().filter(|count| **count < 2.0).count() >= 8,
+        "{counts:?}"
+    );
+}
+
 /// Newer releases of etcd send no progress to a watch that starts after their revision.
 #[tokio::test]
 async fn watch_of_a_quiet_etcd_stays_fresh() {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use protocol::time::duration_ms;
 use protocol::{ExecutionId, Space};
-use store::{Error as StoreError, Precondition, Revision, Transaction, Write};
+use store::{EmptyRange, Error as StoreError, Precondition, Revision, Transaction, Write};
 use support::clock::{now_ms, retention_lag_ms};
 use support::failure_log::FailureSummary;
 use support::maintenance::Task;
@@ -52,15 +52,26 @@ impl Workflows {
     /// Safe: another node, or the next start, completes the work.
     pub async fn run_maintenance(&self, paused: watch::Receiver<bool>) {
         let is_active = || !*paused.borrow() && support::clock::is_known();
+        let store = &*self.args.store;
+        let stored_timers = EmptyRange::new(keys::TIMERS);
         let timers = repeat("queueing the timers of workflows", || async {
-            if is_active() {
+            let horizon_ms = now_ms() + HORIZON_MS;
+            if is_active()
+                && !stored_timers
+                    .is_empty_before(store, horizon_ms, keys::timers_at)
+                    .await
+            {
                 self.queue_timers(now_ms()).await
             } else {
                 Ok(())
             }
         });
+        let stored_usage = EmptyRange::new(keys::USAGE);
         let usage = repeat("reading the usage of workflows", || async {
-            Ok(self.usage.exchange(&*self.args.store).await?)
+            if !self.usage.spaces().is_empty() || !stored_usage.is_empty(store).await {
+                self.usage.exchange(store).await?;
+            }
+            Ok(())
         });
         let room = async {
             tokio::time::sleep(GOSSIP_WAIT).await;

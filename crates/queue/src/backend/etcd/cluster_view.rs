@@ -12,6 +12,7 @@ use store::etcd::Member;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::FailureDetector;
+use super::idle::IdleWatch;
 use super::keys::{Range, SessionId};
 use super::maintenance::Maintenance;
 use super::shared::{Shared, of_etcd};
@@ -19,8 +20,8 @@ use super::takeover::Takeover;
 use super::transaction::SessionStatus;
 use crate::backend::{DeliveryId, Error};
 
-/// The polling interval.
-const EVERY: Duration = Duration::from_millis(500);
+/// The interval between rounds. Each reads the view, unless the queue is idle.
+pub(super) const EVERY: Duration = Duration::from_millis(500);
 /// If gossip reports a node as dead, its session is revoked after this fraction of its lease passes without a renewal.
 /// By default, that tolerates a 4 s pause that begins just before a renewal.
 const SILENT_SHARE: (i64, i64) = (6, 10);
@@ -86,6 +87,12 @@ impl View {
         self.sessions.iter().any(|seen| seen.id == session)
     }
 
+    /// The revision of the last transaction of any session.
+    pub(super) fn written_at(&self) -> i64 {
+        let revisions = self.sessions.iter().map(|seen| seen.written_at);
+        revisions.max().unwrap_or(0)
+    }
+
     /// The owners whose session is gone.
     pub(super) fn orphans(&self) -> impl Iterator<Item = (SessionId, &Owner)> {
         let owners = self.owners.iter().map(|(id, owner)| (*id, owner));
@@ -111,28 +118,36 @@ impl Shared {
         let mut maintenance = Maintenance::default();
         let mut tick = interval(EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut view = View::default();
+        let mut idle = IdleWatch::new();
         loop {
-            tokio::select! {
-                _ = tick.tick() => {}
-                () = self.refresh.notified() => {}
-            }
-            let asked_at = Instant::now();
-            let written_at = self.state.lock().cluster.written_at;
-            let view = match self.view().await {
-                Ok(view) => view,
-                Err(error) => {
-                    tracing::debug!(%error, "reading the state of the cluster failed");
-                    continue;
-                }
+            let is_outdated = tokio::select! {
+                _ = tick.tick() => !idle.is_view_current(self),
+                () = self.refresh.notified() => true,
+                () = idle.changed() => true,
             };
-            if !view.has(session) {
-                return "others declared this node dead, or its session in etcd expired".to_owned();
+            if is_outdated {
+                let asked_at = Instant::now();
+                let written_at = self.state.lock().cluster.written_at;
+                view = match self.view().await {
+                    Ok(view) => view,
+                    Err(error) => {
+                        tracing::debug!(%error, "reading the state of the cluster failed");
+                        continue;
+                    }
+                };
+                if !view.has(session) {
+                    return "others declared this node dead, or its session in etcd expired"
+                        .to_owned();
+                }
+                let is_behind =
+                    |seen: &SeenSession| seen.id == session && seen.written_at < written_at;
+                if view.sessions.iter().any(is_behind) {
+                    return "etcd was restored, and lacks its last transactions".to_owned();
+                }
+                self.record_view(&view, session, asked_at);
+                Box::pin(idle.observe(self, &view)).await;
             }
-            let is_behind = |seen: &SeenSession| seen.id == session && seen.written_at < written_at;
-            if view.sessions.iter().any(is_behind) {
-                return "etcd was restored, and lacks its last transactions".to_owned();
-            }
-            self.record_view(&view, session, asked_at);
             self.answer_cancel_requests(&view, session).await;
             self.end_sessions_of_the_dead(&view, session, lease, failure_detector)
                 .await;

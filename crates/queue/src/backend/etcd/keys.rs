@@ -54,6 +54,11 @@ impl Keys {
         format!("{}{key}", self.store_root)
     }
 
+    /// All keys of the queue.
+    pub(super) fn all(&self) -> Range {
+        self.under("")
+    }
+
     pub(super) fn session(&self, id: SessionId) -> String {
         format!("{}session/{id}", self.root)
     }

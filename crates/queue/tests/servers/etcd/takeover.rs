@@ -414,3 +414,53 @@ async fn session_with_a_damaged_status_does_not_count_as_gone() {
     }
     assert_eq!(client.get(key("owner", 1), None).await.unwrap().count(), 1);
 }
+
+/// Waits until the nodes have stopped polling etcd.
+async fn wait_until_idle(etcd: &Etcd) {
+    until("the nodes stopped polling", async || {
+        let before = etcd.reads().await;
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        etcd.reads().await <= before
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn idle_node_stops_polling_and_still_notices_a_leaving_peer_at_once() {
+    let etcd = Etcd::temporary().await;
+    let cluster = Cluster::on(&etcd);
+    let leaving = cluster.node("n1").await;
+    let staying = cluster.node("n2").await;
+    let ids = enqueue(&leaving, 3).await;
+    wait_until_idle(&etcd).await;
+    let left_at = Instant::now();
+    leaving.close(left_at + PATIENCE).await;
+    finish(&[&staying], &ids).await;
+    // Without the watch, the next read would come several seconds later.
+    assert!(left_at.elapsed() < Duration::from_secs(4));
+}
+
+#[tokio::test]
+async fn idle_node_responds_to_a_cancel_request_after_its_member_of_etcd_hangs() {
+    let trio = Etcd::temporary_trio().await;
+    let mut members = Vec::from_iter(&trio);
+    // A follower comes first, so that stopping it causes no election.
+    if members[0].is_leader().await {
+        members.rotate_left(1);
+    }
+    let node_on = async |name: &str, members: &[&Etcd]| {
+        let cluster = Cluster {
+            settings: settings(members.iter().map(|member| member.url())),
+            deaths: Arc::default(),
+        };
+        cluster.node(name).await
+    };
+    let holder = node_on("n1", &members).await;
+    let asker = node_on("n2", &members[1..]).await;
+    let ids = enqueue(&holder, 1).await;
+    wait_until_idle(members[0]).await;
+    members[0].stop();
+    let stopped_at = Instant::now();
+    assert!(asker.cancel(*ids.first().unwrap()).await.unwrap());
+    assert!(stopped_at.elapsed() < Duration::from_secs(7));
+}

@@ -21,12 +21,11 @@ impl Cluster {
         &self,
         known: Option<Checkpoint>,
     ) -> Result<Comparison, Error> {
-        let commits = known.as_ref().map_or(&[][..], |known| &known.commits);
-        let (current, markers) = self.read_checkpoint(commits).await?;
+        let current = self.read_checkpoint().await?;
         let mut comparison = Comparison::new(known.as_ref(), current);
         if let Some(known) = &known
             && comparison.difference.is_none()
-            && !self.contains(known, &comparison.current, &markers).await?
+            && !self.contains(known, &comparison.current).await?
         {
             let revision = known.revision.0;
             comparison.difference = Some(format!("its commits up to revision {revision} differ"));
@@ -56,45 +55,45 @@ impl Cluster {
         })
     }
 
-    /// Reads the current checkpoint, and the current records of these markers.
-    async fn read_checkpoint(
-        &self,
-        commits: &[CommitMarker],
-    ) -> Result<(Checkpoint, Vec<CommitMarker>), Error> {
-        let mut reads = vec![TxnOp::get(self.full_key(MARKERS), Some(newest_markers()))];
-        let keys = commits.iter().map(|commit| self.full_key(&commit.key));
-        reads.extend(keys.map(|key| TxnOp::get(key, None)));
-        let request = Txn::new().and_then(reads);
-        let read = async |member: Arc<Member>| member.kv().await?.txn(request.clone()).await;
+    async fn read_checkpoint(&self) -> Result<Checkpoint, Error> {
+        let read = async |member: Arc<Member>| {
+            let mut client = member.kv().await?;
+            let prefix = self.full_key(MARKERS);
+            client.get(prefix, Some(newest_markers())).await
+        };
         let response = self.members.read(read).await?;
         let (store_id, revision) = (response.header())
             .map(|header| (header.cluster_id(), header.revision()))
             .unwrap_or_default();
         // Overwrite instead of taking the maximum, because another history may have lower revisions.
         self.newest.store(revision, Ordering::Relaxed);
-        let answers = response.op_responses();
-        let newest = match answers.first() {
-            Some(etcd_client::TxnOpResponse::Get(newest)) => newest.kvs(),
-            _ => &[],
-        };
-        let current = Checkpoint {
+        Ok(Checkpoint {
             store_id,
             revision: Revision(u64::try_from(revision).unwrap_or_default()),
-            commits: self.commit_markers(newest),
-        };
-        let markers: Vec<_> = answers.iter().skip(1).filter_map(first_record).collect();
-        Ok((current, self.commit_markers(&markers)))
+            commits: self.commit_markers(response.kvs()),
+        })
     }
 
-    async fn contains(
-        &self,
-        known: &Checkpoint,
-        current: &Checkpoint,
-        markers: &[CommitMarker],
-    ) -> Result<bool, Error> {
-        if current.commits == known.commits {
+    /// Reads the current records of these markers.
+    async fn read_markers(&self, commits: &[CommitMarker]) -> Result<Vec<CommitMarker>, Error> {
+        let get = |commit: &CommitMarker| TxnOp::get(self.full_key(&commit.key), None);
+        let request = Txn::new().and_then(Vec::from_iter(commits.iter().map(get)));
+        let read = async |member: Arc<Member>| member.kv().await?.txn(request.clone()).await;
+        let answers = self.members.read(read).await?.op_responses();
+        let markers: Vec<_> = answers.iter().filter_map(first_record).collect();
+        Ok(self.commit_markers(&markers))
+    }
+
+    async fn contains(&self, known: &Checkpoint, current: &Checkpoint) -> Result<bool, Error> {
+        // A commit's random number proves all history before it. In a quiet cluster, the known one is still among the newest.
+        let mut commits = current.commits.iter();
+        let last_known = commits.find(|commit| commit.written <= known_revision(known));
+        if current.commits == known.commits
+            || (last_known.is_some() && last_known == known.commits.first())
+        {
             return Ok(true);
         }
+        let markers = self.read_markers(&known.commits).await?;
         // Markers are reused, but never removed.
         let is_kept = |commit: &CommitMarker| {
             let mut same_key = markers.iter().filter(|marker| marker.key == commit.key);

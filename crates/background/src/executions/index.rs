@@ -55,8 +55,17 @@ pub(super) struct IndexEntry {
 pub(super) struct TimeScan {
     accepted_ms: Range<u64>,
     after: Option<String>,
+    /// Bounds the next page, because etcd would otherwise visit all older records for each page.
+    slice: Option<Slice>,
     page_len: usize,
     is_done: bool,
+}
+
+/// The records of one space that were accepted within a part of a scan's time range.
+#[derive(Debug)]
+struct Slice {
+    space_prefix: String,
+    accepted_ms: Range<u64>,
 }
 
 impl IndexEntry {
@@ -104,6 +113,7 @@ impl TimeScan {
             is_done: accepted_ms.is_empty(),
             accepted_ms,
             after: None,
+            slice: None,
             page_len: FIRST_PAGE,
         }
     }
@@ -117,32 +127,76 @@ impl TimeScan {
             return Ok(None);
         }
         let after = self.after.as_deref();
-        let mut entries = store.list_page(EXECUTIONS, after, self.page_len).await?;
-        self.is_done = entries.len() < self.page_len;
-        if let Some(last) = entries.last() {
-            self.advance(&last.key);
+        let mut entries = match &self.slice {
+            Some(slice) => {
+                let end = key_after(&slice.space_prefix, slice.accepted_ms.start);
+                store
+                    .list_range(EXECUTIONS, (after, &end), self.page_len)
+                    .await?
+            }
+            None => store.list_page(EXECUTIONS, after, self.page_len).await?,
+        };
+        match (self.slice.take(), entries.get(self.page_len - 1)) {
+            (_, Some(last)) => self.advance(&entries[0].key, &last.key),
+            (Some(slice), None) => self.leave(slice),
+            (None, None) => self.is_done = true,
         }
         let wanted = &self.accepted_ms;
         entries.retain(|entry| accepted_ms(&entry.key).is_some_and(|at| wanted.contains(&at)));
         Ok(Some(entries))
     }
 
-    /// Continues after a key. The records of a space come newest first.
-    fn advance(&mut self, key: &str) {
-        let (space_prefix, _) = key.rsplit_once('/').unwrap_or_default();
-        let (after, page_len) = match accepted_ms(key) {
-            Some(at_ms) if at_ms < self.accepted_ms.start => {
-                (format!("{space_prefix}/~"), FIRST_PAGE)
-            }
+    /// Continues after a full page, given its first and last key. The records of a space come newest first.
+    fn advance(&mut self, first: &str, last: &str) {
+        let (space_prefix, _) = last.rsplit_once('/').unwrap_or_default();
+        match accepted_ms(last) {
+            Some(at_ms) if at_ms < self.accepted_ms.start => self.leave_space(space_prefix),
             Some(at_ms) if at_ms >= self.accepted_ms.end => {
-                // The smallest id of that time: the time is in its upper 48 bits.
-                let id = u128::from(self.accepted_ms.end) << 80;
-                (format!("{space_prefix}/{:032x}", !id), FIRST_PAGE)
+                self.after = Some(key_after(space_prefix, self.accepted_ms.end));
+                self.page_len = FIRST_PAGE;
             }
-            _ => (key.to_owned(), PAGE.min(4 * self.page_len)),
-        };
-        (self.after, self.page_len) = (Some(after), page_len);
+            at_ms => {
+                self.after = Some(last.to_owned());
+                self.page_len = PAGE.min(4 * self.page_len);
+                let page_ms = accepted_ms(first)
+                    .zip(at_ms)
+                    .map_or(0, |(first_ms, at_ms)| first_ms.abs_diff(at_ms));
+                self.slice = at_ms.map(|at_ms| self.slice_before(space_prefix, at_ms, page_ms));
+            }
+        }
     }
+
+    /// Continues after a slice that has no further records.
+    fn leave(&mut self, slice: Slice) {
+        let Range { start, end } = slice.accepted_ms;
+        if start > self.accepted_ms.start {
+            self.after = Some(key_after(&slice.space_prefix, start));
+            self.slice = Some(self.slice_before(&slice.space_prefix, start, end - start));
+        } else {
+            self.leave_space(&slice.space_prefix);
+        }
+    }
+
+    fn leave_space(&mut self, space_prefix: &str) {
+        self.after = Some(format!("{space_prefix}/~"));
+        self.page_len = FIRST_PAGE;
+    }
+
+    /// The next slice, after a page that covered `page_ms`. Slices grow until they fill a page.
+    fn slice_before(&self, space_prefix: &str, end_ms: u64, page_ms: u64) -> Slice {
+        let start_ms = end_ms.saturating_sub(4 * (page_ms + 1));
+        Slice {
+            space_prefix: space_prefix.to_owned(),
+            accepted_ms: start_ms.max(self.accepted_ms.start)..end_ms,
+        }
+    }
+}
+
+/// A key that follows the records of a space which were accepted at this time or later, and precedes its other records.
+fn key_after(space_prefix: &str, at_ms: u64) -> String {
+    // The smallest ID of that time: the time is in its upper 48 bits.
+    let id = u128::from(at_ms) << 80;
+    format!("{space_prefix}/{:032x}~", !id)
 }
 
 /// The index updates that accompany a write of this record. Most executions need none.
@@ -205,4 +259,67 @@ pub(super) async fn first(
 
 fn accepted_ms(key: &str) -> Option<u64> {
     execution_id(key).map(|id| unix_ms(id.created_at()))
+}
+
+#[cfg(test)]
+mod tests {
+    use store::MemoryStore;
+
+    use super::*;
+
+    const BEGIN_MS: u64 = 1_700_000_000_000;
+
+    /// Stores an empty record for each of these times, which count from [`BEGIN_MS`].
+    async fn store_with(times_ms: impl Iterator<Item = u64>) -> MemoryStore {
+        let put = |(number, at_ms): (u128, u64)| {
+            let id = (u128::from(BEGIN_MS + at_ms) << 80) | (0x7000_8000 << 48) | number;
+            Write::Put(format!("{EXECUTIONS}one/{:032x}", !id), Bytes::new())
+        };
+        let transaction = store::Transaction {
+            preconditions: Vec::new(),
+            writes: (0..).zip(times_ms).map(put).collect(),
+        };
+        let store = MemoryStore::new();
+        store.commit(transaction).await.unwrap();
+        store
+    }
+
+    /// Returns the number of records found, and the number of keys that etcd would have visited.
+    async fn scan_from(store: &MemoryStore, from_ms: u64) -> (usize, usize) {
+        let all = store.list(EXECUTIONS).await.unwrap().entries;
+        let count_before = |key: &str| all.partition_point(|entry| entry.key.as_str() < key);
+        let mut scan = TimeScan::new(BEGIN_MS + from_ms..u64::MAX);
+        let mut found = 0;
+        let mut visited = 0;
+        while !scan.is_done {
+            let end = scan.slice.as_ref().map_or(all.len(), |slice| {
+                count_before(&key_after(&slice.space_prefix, slice.accepted_ms.start))
+            });
+            visited += end - scan.after.as_deref().map_or(0, count_before);
+            found += scan.next_page(store).await.unwrap().unwrap().len();
+        }
+        (found, visited)
+    }
+
+    #[tokio::test]
+    async fn scan_visits_a_bounded_number_of_keys_for_each_record() {
+        let store = store_with(0..20_000).await;
+        for (from_ms, expected) in [(0, 20_000), (10_000, 10_000)] {
+            let (found, visited) = scan_from(&store, from_ms).await;
+            assert_eq!(found, expected);
+            assert!(visited < 20_000 + 5 * found, "{visited} keys visited");
+        }
+    }
+
+    #[tokio::test]
+    async fn scan_finds_each_record_of_bursts_once() {
+        let bursts = [(0, 700), (1, 3), (5_000, 450), (9_000_000, 16)];
+        let times_ms = bursts
+            .into_iter()
+            .flat_map(|(at_ms, len)| std::iter::repeat_n(at_ms, len));
+        let store = store_with(times_ms).await;
+        for (from_ms, expected) in [(0, 1_169), (1, 469), (5_000, 466), (5_001, 16)] {
+            assert_eq!(scan_from(&store, from_ms).await.0, expected);
+        }
+    }
 }

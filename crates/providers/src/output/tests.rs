@@ -61,6 +61,38 @@ async fn pieces_become_lines_tagged_with_stream_and_invocation() {
 }
 
 #[tokio::test]
+async fn unterminated_line_of_a_call_does_not_take_the_first_line_of_the_next() {
+    let full_buffer = format!("{}\nspl", "x".repeat(2 * Writer::SLICE_BYTES - 4));
+    for (first, second, expected) in [
+        ("50%", "next\n", vec!["one: 50%", "two: next"]),
+        ("whole", "\nnext\n", vec!["one: whole", "two: next"]),
+        (full_buffer.as_str(), "it\n", vec!["one: split"]),
+    ] {
+        let outputs = outputs(10_000, 100_000);
+        let function = function("f");
+        let running = Arc::new(RunningInvocations::default());
+        let mut writer = Writer::new(&outputs, &function, "i1", Arc::clone(&running));
+        for (id, output) in [("one", first), ("two", second)] {
+            let id: InvocationId = id.parse().unwrap();
+            let run = running.enter(&id);
+            for slice in output.as_bytes().chunks(Writer::SLICE_BYTES) {
+                writer.write(Stream::Stderr, slice, None);
+            }
+            drop(run);
+            // The calls must not share a microsecond.
+            let ended_us = now_us();
+            while now_us() == ended_us {
+                std::hint::spin_loop();
+            }
+        }
+        let mut lines = read_lines(&outputs, &function);
+        lines.retain(|line| !line.text.starts_with("xxx"));
+        let show = |line: &Line| format!("{}: {}", line.invocations.join(" "), line.text);
+        assert_eq!(Vec::from_iter(lines.iter().map(show)), expected);
+    }
+}
+
+#[tokio::test]
 async fn marked_line_belongs_to_one_invocation_and_loses_its_mark() {
     let outputs = outputs(10_000, 100_000);
     let function = function("f");

@@ -56,6 +56,8 @@ struct Partial {
     text: Vec<u8>,
     at_us: u64,
     is_cut: bool,
+    /// Whether the last slice was full. A program's buffer or a read then ended within the line, not the program's output.
+    is_continued: bool,
 }
 
 #[derive(Debug)]
@@ -129,6 +131,10 @@ impl Writer {
         let mut cost = piece.len().max(Self::SLICE_BYTES);
         self.append_tail(piece);
         self.renew_window();
+        if self.is_left_by_earlier_call(stream, at_us) && !piece.starts_with(b"\n") {
+            cost += self.end_line(stream);
+        }
+        let is_full = piece.len() >= Self::SLICE_BYTES;
         let piece = self.skip_unwanted_lines(stream, piece);
         for part in piece.split_inclusive(|byte| *byte == b'\n') {
             let (text, is_whole) = match part.strip_suffix(b"\n") {
@@ -148,6 +154,7 @@ impl Writer {
                 cost += self.end_line(stream);
             }
         }
+        self.partial(stream).is_continued = is_full;
         self.pace.charge(cost)
     }
 
@@ -186,6 +193,18 @@ impl Writer {
             Stream::Stderr | Stream::Hearth | Stream::Platform => &mut self.stderr,
             Stream::Extension => &mut self.extension,
         }
+    }
+
+    /// Whether a stream has an unterminated line from before the invocations that write at `at_us`.
+    fn is_left_by_earlier_call(&mut self, stream: Stream, at_us: u64) -> bool {
+        let partial = self.partial(stream);
+        if partial.text.is_empty() || partial.is_continued {
+            return false;
+        }
+        let began_us = partial.at_us;
+        let earlier = self.log.invocations_at(began_us);
+        let current = self.log.invocations_at(at_us);
+        !current.is_empty() && !current.iter().any(|id| earlier.contains(id))
     }
 
     fn renew_window(&mut self) {

@@ -1,6 +1,7 @@
 //! Verifies a layer and unpacks it into a lower directory for overlayfs.
 
 mod attributes;
+pub(crate) mod changes;
 pub(crate) mod implied;
 pub(crate) mod pack;
 mod path;

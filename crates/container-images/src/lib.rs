@@ -22,6 +22,7 @@ pub mod test_util;
 
 pub use archive::{Archive, Part, Parts};
 pub use error::Error;
+pub use layer::changes::{Changes, PackedLayer};
 pub use layer::shift::OwnerMap;
 pub use oci_spec::image::Config;
 pub use registry::{Credentials, Registry, RegistryOptions, RemoteImage};

@@ -16,7 +16,7 @@ use super::shift::OwnerMap;
 
 /// Linux's size limit for both the list of extended attributes and each value.
 pub(super) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
-const CAPABILITY: &str = "security.capability";
+pub(super) const CAPABILITY: &str = "security.capability";
 /// The mtime that marks a directory without a tar entry. All other directories have mtimes in whole seconds.
 pub(super) const IMPLIED_TIME: Timespec = Timespec {
     tv_sec: 0,

@@ -13,7 +13,7 @@ use crate::Error;
 /// Matches Linux's limit on symbolic links in one path.
 const LINKS_MAX: usize = 40;
 /// Removing a tree takes a descriptor and a stack frame for each level.
-const DEPTH_MAX: usize = 256;
+pub(super) const DEPTH_MAX: usize = 256;
 
 /// Returns the path of `name` under `root`. All its components but the last are real directories; `create` makes missing ones.
 pub(super) fn resolve(

@@ -15,7 +15,7 @@ use tar::EntryType;
 
 use super::attributes::{ATTRIBUTE_BYTES_MAX, Attributes};
 
-/// Maps a user or group ID in an image to a host ID.
+/// Converts between the user and group IDs of an image and the host's IDs.
 pub type OwnerMap = fn(u32) -> u32;
 
 const METACOPY_ATTRIBUTE: &str = "trusted.overlay.metacopy";

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use config::settings::PackagesSettings;
 use peer_requests::{Node, Peers, Transport};
 use protocol::{NodeId, Space};
-use store::Store;
+use store::{MemoryStore, Store};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -55,6 +55,11 @@ impl SingleNode {
             dir,
             _maintenance: maintenance,
         }
+    }
+
+    /// Like [`SingleNode::start`], with an empty config store of its own.
+    pub fn in_memory() -> Self {
+        Self::start(Arc::new(MemoryStore::new()))
     }
 
     /// The files of the job blobs.

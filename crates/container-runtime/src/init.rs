@@ -49,7 +49,7 @@ use crate::error::Context;
 use crate::{Error, FirstProcess, Program};
 
 /// The exit code of shells for a program that cannot be run.
-const EXIT_CANNOT_RUN: u8 = 126;
+pub const EXIT_CANNOT_RUN: u8 = 126;
 /// The exit code of shells for a program that is missing.
 pub const EXIT_NOT_FOUND: u8 = 127;
 

@@ -4,6 +4,7 @@ mod activity;
 mod adopt;
 mod attach;
 mod background;
+mod build;
 mod disk;
 mod exec;
 mod fault;
@@ -33,7 +34,7 @@ use parking_lot::Mutex;
 use protocol::image::StoredImage;
 use protocol::one_off::CommandExit;
 use protocol::{Failure, Function, InstanceId, Invocation, Phases, Reply};
-use providers::{Disks, ExecSpec, InstanceUsage, Session, StartObserver};
+use providers::{BuildStep, Disks, ExecSpec, InstanceUsage, Session, StartObserver, StepOutcome};
 use tokio::sync::mpsc;
 
 use self::activity::Sample;
@@ -265,6 +266,18 @@ impl Launch for Native {
         session: Session,
     ) -> Result<CommandExit, Error> {
         exec::run(self, id, spec, session).await
+    }
+
+    fn can_build(&self) -> bool {
+        true
+    }
+
+    async fn build_step(
+        &self,
+        step: BuildStep,
+        output: mpsc::Sender<Bytes>,
+    ) -> Result<StepOutcome, Error> {
+        build::run(self, step, output).await
     }
 
     async fn stop(&self, id: &InstanceId) -> Result<(), Error> {

@@ -8,18 +8,21 @@ use boxed_async::boxed_async;
 use bytes::Bytes;
 use futures_util::stream;
 use parking_lot::Mutex;
+use protocol::image::Blob;
 use protocol::invocation::{Body, BodyStream};
 use protocol::one_off::{CommandExit, RunOutput};
+use protocol::package::Digest;
 use protocol::{
     Failure, Function, FunctionId, Generation, InstanceId, Invocation, Phases, Reply, Space,
 };
+use sha2::{Digest as _, Sha256};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::headers::timeout_error;
 use crate::{
-    Error, ExecSpec, FoundInstance, Invoke, Launch, LaunchSpec, LaunchedInstance, ProviderEvent,
-    Remote, Session, StartActivity, StartObserver,
+    BuildLimit, BuildStep, BuiltLayer, Error, ExecSpec, FoundInstance, Invoke, Launch, LaunchSpec,
+    LaunchedInstance, ProviderEvent, Remote, Session, StartActivity, StartObserver, StepOutcome,
 };
 
 /// A scripted provider, of pooled types and of remote ones. Clones share the script and the counts.
@@ -54,6 +57,7 @@ struct Script {
     stop_failures: VecDeque<Error>,
     freezer: FreezerScript,
     command: CommandScript,
+    build_steps: Vec<BuildStep>,
     up: BTreeMap<InstanceId, RunningInstance>,
     watcher: Option<mpsc::Sender<ProviderEvent>>,
     counts: Counts,
@@ -74,7 +78,7 @@ pub struct FreezerScript {
     pub sleeping_bytes: Option<u64>,
 }
 
-/// How commands inside instances behave.
+/// How build steps and commands inside instances behave.
 #[derive(Debug, Clone, Default)]
 pub struct CommandScript {
     /// What each command prints first.
@@ -136,6 +140,7 @@ impl FakeProvider {
             stop_failures: VecDeque::new(),
             freezer: FreezerScript::default(),
             command: CommandScript::default(),
+            build_steps: Vec::new(),
             up: BTreeMap::new(),
             watcher: None,
             counts: Counts::default(),
@@ -152,6 +157,11 @@ impl FakeProvider {
     /// Sets how every later command behaves.
     pub fn set_command(&self, command: CommandScript) {
         self.script().command = command;
+    }
+
+    /// Returns the build steps that were requested since the last call.
+    pub fn take_build_steps(&self) -> Vec<BuildStep> {
+        std::mem::take(&mut self.script().build_steps)
     }
 
     /// Makes every later start take `delay`.
@@ -371,6 +381,18 @@ fn reply(body: Body) -> Reply {
     }
 }
 
+/// A tar archive without entries. Its padding makes its digest depend on `number`.
+fn empty_layer(number: u32) -> std::io::Result<BuiltLayer> {
+    let size = 1024 * (u64::from(number) + 1);
+    let mut hasher = Sha256::new();
+    (0..=number).for_each(|_| hasher.update([0_u8; 1024]));
+    let sha256 = Digest(hasher.finalize().into());
+    let file = tempfile::tempfile()?;
+    file.set_len(size)?;
+    let blob = Blob { sha256, size };
+    Ok(BuiltLayer { file, blob })
+}
+
 /// Counts a start for as long as it goes on, also when its future is dropped.
 struct Starting(FakeProvider);
 
@@ -503,6 +525,37 @@ impl Launch for FakeProvider {
         Ok(CommandExit {
             code: ran.await.map_or(128 + 9, |()| command.code),
             reason: None,
+        })
+    }
+
+    fn can_build(&self) -> bool {
+        true
+    }
+
+    async fn build_step(
+        &self,
+        step: BuildStep,
+        output: mpsc::Sender<Bytes>,
+    ) -> Result<StepOutcome, Error> {
+        let _starting = Starting::begin(self);
+        let number = self.counts().starts;
+        let limits = step.limits;
+        self.script().build_steps.push(step);
+        if let Some(error) = self.script().start_failures.pop_front() {
+            return Err(error);
+        }
+        let command = self.script().command.clone();
+        // The reader may have given up.
+        let _ = output.send(command.output).await;
+        tokio::time::sleep(command.delay.min(limits.timeout)).await;
+        Ok(match command.code {
+            _ if command.delay > limits.timeout => limits.exceeded(BuildLimit::Time, 128 + 9),
+            0 => StepOutcome::Built(empty_layer(number).map_err(Error::node_fault)?),
+            code => StepOutcome::Failed {
+                code,
+                limit: None,
+                reason: None,
+            },
         })
     }
 

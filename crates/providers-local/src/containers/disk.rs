@@ -19,6 +19,11 @@ pub(crate) trait DiskUser: Send + Sync {
     /// The function's `limits.diskMb`.
     fn limit_mb(&self) -> Option<u32>;
 
+    /// Whether it runs a build step. Those are stopped before any instance if the disk runs low.
+    fn is_build(&self) -> bool {
+        false
+    }
+
     /// Measures its files; `None` if that fails.
     async fn written_bytes(&self) -> Option<u64>;
 
@@ -34,6 +39,9 @@ pub(crate) trait DiskUser: Send + Sync {
 pub(crate) const IDLE_IMAGES_FACTOR: u64 = 3;
 /// The wait keeps a node from fetching the same image at every start if something else fills the disk.
 pub(crate) const IMAGE_IDLE_TIME: Duration = Duration::from_hours(1);
+
+/// Part of the cause if a container was stopped for its own limit.
+pub(crate) const OVER_LIMIT: &str = "over limits.diskMb";
 
 /// How often the free space is read, which is one system call.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -72,6 +80,15 @@ pub(crate) fn shortage(dir: &Path, reserve: Option<ByteSize>, factor: u64) -> Op
         .saturating_mul(factor)
         .saturating_sub(disk.free_bytes);
     (lacking > 0).then_some(lacking)
+}
+
+/// Returns how many bytes can be written in this directory without using the reserve.
+pub(crate) fn spare_bytes(dir: &Path, reserve: Option<ByteSize>) -> u64 {
+    let disk = measure(dir).filter(|disk| disk.size_bytes > 0);
+    disk.map_or(u64::MAX, |disk| {
+        let reserve = disk.reserve_bytes(reserve.map(|size| size.as_u64()));
+        disk.free_bytes.saturating_sub(reserve)
+    })
 }
 
 /// Whether the disk of this directory has too little space or too few inodes for another container.
@@ -137,14 +154,19 @@ fn containers_to_stop<C: DiskUser>(
         (container.limit_mb()).filter(|limit_mb| bytes >> 20 > u64::from(*limit_mb))
     };
     measured.sort_by_key(|(container, bytes)| {
-        std::cmp::Reverse((exceeded(container, *bytes).is_some(), *bytes))
+        let is_large_build = container.is_build() && *bytes >= CULPRIT_BYTES_MIN;
+        std::cmp::Reverse((
+            exceeded(container, *bytes).is_some(),
+            is_large_build,
+            *bytes,
+        ))
     });
     let (mut free, reserve) = room.unwrap_or_default();
     let mut written = (measured.iter()).fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));
     let mut containers_to_stop = Vec::new();
     for (container, bytes) in measured {
         let cause = match exceeded(&container, bytes) {
-            Some(limit_mb) => format!("over limits.diskMb of {limit_mb} MiB"),
+            Some(limit_mb) => format!("{OVER_LIMIT} of {limit_mb} MiB"),
             None if free < reserve.min(written) && bytes >= CULPRIT_BYTES_MIN => format!(
                 "the node has less than {} MiB free (containers.disk_reserve), and this instance wrote the most data",
                 reserve >> 20
@@ -181,6 +203,9 @@ mod tests {
 
     use super::*;
 
+    /// The limit that marks a [`Fake`] as a build step.
+    const BUILD: Option<u32> = Some(10_000);
+
     /// A container with its limit, its MiB, and why it was killed.
     #[derive(Clone, Default)]
     struct Fake(Option<u32>, u64, Arc<Mutex<Option<String>>>);
@@ -193,6 +218,10 @@ mod tests {
 
         fn limit_mb(&self) -> Option<u32> {
             self.0
+        }
+
+        fn is_build(&self) -> bool {
+            self.0 == BUILD
         }
 
         async fn written_bytes(&self) -> Option<u64> {
@@ -257,6 +286,9 @@ mod tests {
             ],
         )
         .await;
+        // A build is stopped before an instance that wrote more, unless that frees almost nothing.
+        check(0, &[(None, 800, ""), (BUILD, 150, most)]).await;
+        check(0, &[(None, 950, most), (BUILD, 1, "")]).await;
         // Something else has filled the disk.
         check(950, &[(None, 20, "")]).await;
         check(997, &[(None, 3, "")]).await;

@@ -26,6 +26,7 @@ pub(super) struct DiskUse {
     dir: PathBuf,
     cgroup: Cgroup,
     volume_devices: Vec<u64>,
+    is_build: bool,
     tasks: TaskTracker,
     pub(super) limit_mb: OnceLock<u32>,
     /// Set before `exceeded` is cancelled.
@@ -50,11 +51,27 @@ impl DiskUse {
         limit_mb: Option<u32>,
         volume_devices: Vec<u64>,
     ) -> Arc<Self> {
+        Self::register(native, container, limit_mb, volume_devices, false)
+    }
+
+    /// Like [`Self::track`], for a build step.
+    pub(super) fn track_build(native: &Native, container: &Container, limit_mb: u32) -> Arc<Self> {
+        Self::register(native, container, Some(limit_mb), Vec::new(), true)
+    }
+
+    fn register(
+        native: &Native,
+        container: &Container,
+        limit_mb: Option<u32>,
+        volume_devices: Vec<u64>,
+        is_build: bool,
+    ) -> Arc<Self> {
         let tracked = Arc::new(Self {
             id: container.id().to_owned(),
             dir: container.dir().to_owned(),
             cgroup: container.cgroup().clone(),
             volume_devices,
+            is_build,
             tasks: native.0.setup.tasks.clone(),
             limit_mb: limit_mb.map(OnceLock::from).unwrap_or_default(),
             why: OnceLock::new(),
@@ -94,6 +111,10 @@ impl DiskUser for Arc<DiskUse> {
 
     fn limit_mb(&self) -> Option<u32> {
         self.limit_mb.get().copied()
+    }
+
+    fn is_build(&self) -> bool {
+        self.is_build
     }
 
     async fn written_bytes(&self) -> Option<u64> {

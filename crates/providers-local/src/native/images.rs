@@ -20,7 +20,7 @@ use futures_util::stream::BoxStream;
 use images::{Image, Origin, RegistryOptions, Store};
 use parking_lot::Mutex;
 use protocol::function::ContainerProvider;
-use protocol::image::ImagePull;
+use protocol::image::{ImagePull, StoredImage, format_digest};
 use protocol::{ErrorCode, Failure, Space};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -125,6 +125,18 @@ impl Images {
         }
         let image = self.fetch(space, &provider.image, digest).await?;
         Ok((image, Some(micros(began))))
+    }
+
+    /// Leases an image that needs no record in the store, and unpacks its blobs if it is missing.
+    pub(super) async fn ensure_stored(&self, stored: &StoredImage) -> Result<Arc<Image>, Error> {
+        let digest = format_digest(stored.sha256);
+        let space = stored.space.as_ref();
+        if let Some(image) = space.and_then(|space| self.lease_for(space, &digest)) {
+            return Ok(image);
+        }
+        let loaded = Box::pin(self.load_blobs(&digest, &digest, stored)).await;
+        self.collect().await;
+        loaded
     }
 
     /// The layers of an image for a container with a user namespace; `None` if the node creates none.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use images::{Credentials, Image, Registry};
 use protocol::Space;
+use protocol::image::StoredImage;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -96,11 +97,24 @@ impl Images {
         let Some(located) = stored::locate(packages, &self.0.settings, space, digest).await? else {
             return Ok(None);
         };
-        let (config, layers) = stored::open(packages, digest, &located).await?;
+        self.load_blobs(image, digest, &located).await.map(Some)
+    }
+
+    /// Unpacks an image from the blobs of this node and its peers.
+    pub(super) async fn load_blobs(
+        &self,
+        image: &str,
+        digest: &str,
+        located: &StoredImage,
+    ) -> Fetched {
+        let Some(packages) = &self.0.packages else {
+            return Err(unavailable(image, "this node stores no blobs"));
+        };
+        let (config, layers) = stored::open(packages, digest, located).await?;
         let _permit = self.0.transfers.acquire().await;
         let owner = located.space.as_ref().map(Space::as_str);
         let loaded = self.0.store.load(owner, digest, config, layers).await;
-        loaded.map(Some).map_err(|error| classify(image, &error))
+        loaded.map_err(|error| classify(image, &error))
     }
 
     async fn try_sources(&self, image: &str, digest: &str) -> Fetched {

@@ -6,6 +6,7 @@ use catalog::{Backup, Catalog, Quotas, Reader, Registry};
 use peer_requests::{Handlers, Peers};
 
 use crate::availability::Availability;
+use crate::builds::Builds;
 use crate::calls::CallMeters;
 use crate::invoker::Invoker;
 use crate::output::ClusterOutput;
@@ -35,6 +36,8 @@ pub struct Control {
     pub scaling: ScalingReports,
     /// Starts the instances of planned changes.
     pub replacements: Replacements,
+    /// Runs the steps of image builds.
+    pub builds: Arc<Builds>,
     /// Replaces the instances of a function on every node.
     pub restarts: Restarts,
     /// Reports the functions that lack instances or keep crashing.

@@ -21,6 +21,7 @@
 //!   `executor/state/rolling.rs` replaces them. `restart.rs` coordinates the nodes. A leaving node: `supervisor/handoff.rs`.
 //! - Health: `health.rs` checks a new instance, and `instances/pool/health.rs` schedules later checks.
 //! - Images: `executor/prefetch.rs` keeps those of live releases unpacked on a second node.
+//! - Build steps: `builds.rs` chooses a node, and `builds/runner.rs` runs the step there.
 //! - Outages: `availability.rs` times how long a function has lacked instances, for `hearth doctor`.
 //! - Volumes: `invoker/volumes.rs` routes and holds calls, and `volumes/confirm.rs` verifies ownership before a start.
 //! - `hearth run` and `hearth exec`: `invoker/one_off.rs`, `invoker/exec.rs` and `invoker/session.rs`.
@@ -50,6 +51,7 @@
 
 mod actor_table;
 pub mod availability;
+pub mod builds;
 pub mod calls;
 mod condition;
 pub mod control;

@@ -1,9 +1,10 @@
-//! The requests that the control planes of nodes send each other. `serving.rs` handles them.
+//! The requests that the control planes of nodes send each other. `serving.rs` and `builds.rs` handle them.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use peer_requests::{Body, Kind, PeerRequest, Problem};
+use protocol::build::{BuiltStep, StepEvent, StepRequest};
 use protocol::{InvocationId, NodeId, Space};
 use providers::DiskStatus;
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,37 @@ peer_requests::requests! {
     ReadImageVolumes(Space, String, String, bool) -> Option<Vec<String>>;
     /// Asks for the isolation that the node's containers lack.
     FindMissingIsolation -> Problem;
+    /// Asks whether the node's runtime can run build steps.
+    CanBuild -> bool;
+    /// Runs a build step. The node relays its events to the client `id` of the node `origin`.
+    RunBuildStep { origin: NodeId, id: u64, step: Step } -> Result<BuiltStep, StepError>;
+    /// Passes an event to the client with this ID. The response says whether the client is still there.
+    RelayStepEvent(u64, StepEvent) -> bool;
+}
+
+/// A build step, and who asked for it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Step {
+    pub space: Space,
+    pub is_admin: bool,
+    pub request: StepRequest,
+}
+
+/// Why a node did not finish a build step.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+pub enum StepError {
+    /// The node has no capacity now.
+    #[error("{0}")]
+    Busy(String),
+    /// The node cannot run the step, but another one may.
+    #[error("{0}")]
+    Unable(String),
+    /// The step was stopped through no fault of its own.
+    #[error("{0}")]
+    Interrupted(String),
+    /// The step would fail on any node.
+    #[error("{0}")]
+    Failed(String),
 }
 
 /// The disks of one node.

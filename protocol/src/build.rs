@@ -1,4 +1,4 @@
-//! Build steps, which run a command on a list of layers and produce one more layer. See docs/adr/0009.
+//! Build steps, which run a command on a list of layers and produce one more layer. See docs/adr/0098.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -23,7 +23,7 @@ use super::{Attempt, AttemptOutcome, Invoker, Mode, Request, refusal, session};
 use crate::health::{HealthProbe, start_healthy};
 use crate::instances::Kind;
 use crate::instances::budget::one_off::{
-    OneOffRefusal, OneOffRequest, OneOffReservation, PER_SPACE_MAX,
+    OneOffKind, OneOffRefusal, OneOffRequest, OneOffReservation, PER_SPACE_MAX,
 };
 use crate::router::pick::ShedReason;
 use crate::volumes::VolumeHold;
@@ -265,7 +265,11 @@ impl Invoker {
         let memory_mb = function.limits().memory_mb;
         let request = OneOffRequest {
             space: function.space.clone(),
-            is_check,
+            kind: if is_check {
+                OneOffKind::Check
+            } else {
+                OneOffKind::Command
+            },
             memory_mb,
         };
         let reservation = budget.reserve_one_off(key, request).await.map_err(|refused| {

@@ -26,6 +26,7 @@ use super::handoff::Handoff;
 use super::{Args, Handle, Supervisor};
 use crate::actor_table::{ActorTable, Depths, Name};
 use crate::availability::Availability;
+use crate::builds::{Builds, StepRunner};
 use crate::calls::{CallMeters, RegisteredFunctions};
 use crate::condition::Condition;
 use crate::control::Control;
@@ -371,6 +372,7 @@ impl Startup {
             tunnels: Tunnels(Arc::clone(&relay)),
             availability: self.availability(),
             replacements: self.replacements(),
+            builds: self.builds(&handlers),
             restarts: Restarts {
                 node_name: Arc::clone(&self.node_name),
                 peers: self.peers.clone(),
@@ -455,6 +457,22 @@ impl Startup {
         .with_versions(settings.versions.clone())
         .with_packages(parts.packages.clone())
         .with_quotas(parts.quotas.clone())
+    }
+
+    fn builds(&self, handlers: &Handlers) -> Arc<Builds> {
+        let runner = StepRunner::new(
+            &self.parts.settings,
+            self.site_reader.clone(),
+            self.actor_table.clone(),
+            self.parts.packages.clone(),
+        );
+        let peers = (self.peers.clone(), handlers);
+        Builds::new(
+            runner,
+            self.routes.reader(),
+            peers,
+            self.parts.tracker.clone(),
+        )
     }
 
     fn replacements(&self) -> Replacements {

@@ -157,6 +157,9 @@ async fn long_schemathesis_finds_no_undocumented_response() {
         // This node runs no containers, so it answers with 503.
         "--exclude-operation-id",
         "import_images",
+        // Its response is a stream.
+        "--exclude-operation-id",
+        "run_build_step",
         // It would create directories anywhere on the machine.
         "--exclude-operation-id",
         "schedule_backups",

@@ -310,7 +310,7 @@ impl Catalog {
     }
 
     /// Whether the caller is an admin, or auth is off.
-    pub(crate) fn has_admin_rights(&self) -> bool {
+    pub fn has_admin_rights(&self) -> bool {
         self.is_admin || self.access.is_open
     }
 

@@ -172,7 +172,7 @@ impl<'a> Images<'a> {
         Ok(())
     }
 
-    /// Deletes the names of all images in a space.
+    /// Deletes the names of all images in a space, and its cached build steps.
     ///
     /// # Errors
     /// Fails if the store is unavailable.
@@ -183,7 +183,7 @@ impl<'a> Images<'a> {
         for name in packages.image_names(Some(&space)).await? {
             packages.delete_image_name(&name).await?;
         }
-        Ok(())
+        Ok(packages.delete_cached_steps(&space).await?)
     }
 
     /// Whether a space has stored images.

@@ -30,6 +30,7 @@ mod attention;
 mod audit;
 mod backup;
 mod blobs;
+mod builds;
 mod capabilities;
 mod certificates;
 mod connect;
@@ -107,6 +108,7 @@ pub fn routes(debug_kill: bool) -> OpenApiRouter<Arc<GatewayState>> {
             stored_images::delete_imported
         ))
         .merge(stored_images::routes())
+        .routes(routes!(builds::support, builds::run_step))
         .merge(machines::routes())
         .merge(blobs::routes())
         .merge(shared_images::routes())

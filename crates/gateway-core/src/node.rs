@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use actors::builds::Builds;
 use actors::control::SignUpExposure;
 use actors::invoker::{CompletedInvocation, Request};
 use actors::output::Output;
@@ -52,6 +53,11 @@ pub trait Node: background::Node {
 
     /// Connects users to private ports; `None` if this node runs no instances.
     fn tunnels(&self) -> Option<&actors::Tunnels> {
+        None
+    }
+
+    /// Runs build steps; `None` if this node runs no instances.
+    fn builds(&self) -> Option<&Arc<Builds>> {
         None
     }
 
@@ -139,6 +145,10 @@ impl Node for actors::Control {
 
     fn tunnels(&self) -> Option<&actors::Tunnels> {
         Some(&self.tunnels)
+    }
+
+    fn builds(&self) -> Option<&Arc<Builds>> {
+        Some(&self.builds)
     }
 
     fn replacements(&self) -> Option<&Replacements> {

@@ -59,6 +59,10 @@ kinds! {
     ResolveLocalImage = "local-image ", SMALL, secs(10);
     ReadImageVolumes = "image-volumes ", SMALL, secs(10);
     FindMissingIsolation = "missing-isolation", SMALL, secs(10);
+    CanBuild = "can-build", SMALL, secs(5);
+    // The sender replaces these two timeouts, and watches the peer's route instead.
+    RunBuildStep = "run-build-step ", LARGE, secs(3600);
+    RelayStepEvent = "relay-step-event ", SMALL, secs(3600);
 
     // blob-store
     ReadArchive = r#"{"ReadArchive":"#, SMALL, secs(15);

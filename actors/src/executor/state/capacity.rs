@@ -19,6 +19,7 @@ use super::resources::Resources;
 use super::share::FairShare;
 use super::standby::Standby;
 use super::{InstancePlacement, Inventory, Turn, neighbours};
+use crate::instances::budget::one_off::OneOffKind;
 use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
 use crate::instances::standby::Urgency;
 use crate::instances::stop_reason::StopReason;
@@ -200,14 +201,44 @@ impl Capacity {
         victims(candidates, shortage)
     }
 
-    /// Chooses idle instances to evict for a waiting command or secret check, if that frees enough.
+    /// Stops a build step if a pool lacks memory that the step holds, and that unused instances cannot provide.
+    pub(super) fn preempt_build(
+        &self,
+        inventory: &Inventory,
+        key: InstanceKey,
+        now: Instant,
+    ) -> bool {
+        if self.budget.building_spaces().is_empty() {
+            return false;
+        }
+        let Some(shortage) = self.shortage(inventory, key) else {
+            return false;
+        };
+        let unused = self.unused_candidates(inventory, key);
+        let sizes =
+            (unused.iter()).map(|candidate| Resources::of_instance(candidate.instance.memory_mb));
+        let lacking = sizes.fold(shortage, Resources::minus);
+        lacking != Resources::default()
+            && !inventory.stops.frees_capacity_soon(now)
+            && self.budget.preempt_build(lacking.memory_mb)
+    }
+
+    /// The idle instances of functions that are not in regular use.
+    fn unused_candidates(&self, inventory: &Inventory, for_key: InstanceKey) -> Vec<Candidate> {
+        let mut candidates = self.candidates(inventory, for_key);
+        candidates.retain(|candidate| !inventory.pools[candidate.key].demand().is_in_regular_use());
+        candidates
+    }
+
+    /// Chooses idle instances to evict for a waiting command or secret check, if that frees enough. A build step evicts only
+    /// unused instances, and also if they free less than it wants.
     pub(super) fn evictions_for_one_off(
         &self,
         inventory: &Inventory,
         now: Instant,
     ) -> Vec<Eviction> {
         let budget = &self.budget;
-        let Some((key, needed)) = budget.waiting_one_off() else {
+        let Some((key, kind, needed)) = budget.waiting_one_off() else {
             return Vec::new();
         };
         let shortage = Resources {
@@ -217,12 +248,16 @@ impl Capacity {
                 .saturating_sub(budget.instances_max())
                 .into(),
         };
+        if inventory.stops.frees_capacity_soon(now) {
+            return Vec::new();
+        }
+        if kind == OneOffKind::Build {
+            return victims(self.unused_candidates(inventory, key), shortage);
+        }
         let candidates = self.candidates(inventory, key);
         let idle = (candidates.iter())
             .map(|candidate| Resources::of_instance(candidate.instance.memory_mb));
-        if inventory.stops.frees_capacity_soon(now)
-            || idle.fold(shortage, Resources::minus) != Resources::default()
-        {
+        if idle.fold(shortage, Resources::minus) != Resources::default() {
             return Vec::new();
         }
         victims(candidates, shortage)

@@ -271,6 +271,9 @@ impl Scaler {
 
     fn free_capacity(&mut self, inventory: &mut Inventory, key: InstanceKey, turn: &mut Turn<'_>) {
         self.capacity.note_shortage(key);
+        if self.capacity.preempt_build(inventory, key, turn.now) {
+            return;
+        }
         let evictions = self.capacity.evictions_for(inventory, key, turn);
         let is_evicting = !evictions.is_empty();
         self.evict(inventory, evictions, Some(key), turn);

@@ -1,10 +1,11 @@
-//! Reservations for one-off instances, which belong to no pool: user commands and secret checks.
+//! Reservations for one-off instances, which belong to no pool: user commands, secret checks and build steps.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use protocol::{InstanceKey, Space};
 use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::{Budget, Reservation, Used};
 
@@ -20,20 +21,30 @@ const ROOM_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) struct Entry {
     request: OneOffRequest,
     is_waiting: bool,
+    preempted: CancellationToken,
 }
 
 /// The owner and size of a one-off instance.
 #[derive(Debug, Clone)]
 pub(crate) struct OneOffRequest {
     pub(crate) space: Space,
-    pub(crate) is_check: bool,
+    pub(crate) kind: OneOffKind,
     pub(crate) memory_mb: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OneOffKind {
+    Command,
+    Check,
+    /// A build step, which is stopped when a function needs its memory.
+    Build,
 }
 
 /// Why a reservation was rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum OneOffRefusal {
     /// The space already has [`PER_SPACE_MAX`] instances of this kind, or they would use more than half of the memory.
+    /// A space gets only one build step, and the steps of all spaces share that half.
     SpaceLimit,
     NoRoom,
 }
@@ -44,6 +55,14 @@ pub(crate) struct OneOffReservation {
     budget: Budget,
     key: InstanceKey,
     share: Option<Reservation>,
+    /// Cancelled when a build step must stop and drop this reservation.
+    pub(crate) preempted: CancellationToken,
+}
+
+impl Entry {
+    fn is_build(&self) -> bool {
+        self.request.kind == OneOffKind::Build
+    }
 }
 
 impl Drop for OneOffReservation {
@@ -87,27 +106,34 @@ impl Budget {
         request: OneOffRequest,
     ) -> Result<OneOffReservation, OneOffRefusal> {
         let mut one_offs = self.shared.one_offs.lock();
-        let others: Vec<u64> = (one_offs.values().map(|entry| &entry.request))
-            .filter(|other| other.space == request.space && other.is_check == request.is_check)
-            .map(|other| u64::from(other.memory_mb))
+        let is_build = request.kind == OneOffKind::Build;
+        let others: Vec<&OneOffRequest> = (one_offs.values().map(|entry| &entry.request))
+            .filter(|other| {
+                other.kind == request.kind && (is_build || other.space == request.space)
+            })
             .collect();
-        let memory_mb = others.iter().sum::<u64>() + u64::from(request.memory_mb);
+        let sizes = others.iter().map(|other| u64::from(other.memory_mb));
+        let memory_mb = sizes.sum::<u64>() + u64::from(request.memory_mb);
         let is_over_half = !others.is_empty() && memory_mb * 2 > self.memory_max_mb();
-        if others.len() >= PER_SPACE_MAX || is_over_half {
+        let of_space = others.iter().filter(|other| other.space == request.space);
+        let per_space_max = if is_build { 1 } else { PER_SPACE_MAX };
+        if of_space.count() >= per_space_max || is_over_half {
             return Err(OneOffRefusal::SpaceLimit);
         }
-        let is_waiting = true;
+        let preempted = CancellationToken::new();
         one_offs.insert(
             key,
             Entry {
                 request,
-                is_waiting,
+                is_waiting: true,
+                preempted: preempted.clone(),
             },
         );
         Ok(OneOffReservation {
             budget: self.clone(),
             key,
             share: None,
+            preempted,
         })
     }
 
@@ -116,30 +142,50 @@ impl Budget {
         self.shared.one_offs.lock().contains_key(key)
     }
 
-    /// Returns a one-off instance that waits for capacity, and the node's total use if it were admitted.
-    pub(crate) fn waiting_one_off(&self) -> Option<(InstanceKey, Used)> {
+    /// The spaces that have a build step on this node.
+    pub(crate) fn building_spaces(&self) -> Vec<Space> {
         let one_offs = self.shared.one_offs.lock();
-        let (key, entry) = one_offs.iter().find(|(_, entry)| entry.is_waiting)?;
+        let builds = one_offs.values().filter(|entry| entry.is_build());
+        builds.map(|entry| entry.request.space.clone()).collect()
+    }
+
+    /// Stops a build step that holds at least this much memory. Returns false if there is none.
+    pub(crate) fn preempt_build(&self, memory_mb: u64) -> bool {
+        let one_offs = self.shared.one_offs.lock();
+        let builds = one_offs.values().filter(|entry| {
+            entry.is_build() && !entry.is_waiting && u64::from(entry.request.memory_mb) >= memory_mb
+        });
+        // A step that is already stopping is enough.
+        let build = builds.max_by_key(|entry| entry.preempted.is_cancelled());
+        build.inspect(|entry| entry.preempted.cancel()).is_some()
+    }
+
+    /// Returns a one-off instance that waits for capacity, and the node's total use if it were admitted. Build steps come last.
+    pub(crate) fn waiting_one_off(&self) -> Option<(InstanceKey, OneOffKind, Used)> {
+        let one_offs = self.shared.one_offs.lock();
+        let waiting = one_offs.iter().filter(|(_, entry)| entry.is_waiting);
+        let (key, entry) = waiting.min_by_key(|(_, entry)| entry.is_build())?;
         let mut used = self.unavailable_to(*key);
         used.memory_mb += u64::from(entry.request.memory_mb);
         used.instances += 1;
-        Some((*key, used))
+        Some((*key, entry.request.kind, used))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::OneOffKind::{Build, Check, Command};
     use super::*;
 
     async fn reserve(
         budget: &Budget,
-        is_check: bool,
+        kind: OneOffKind,
         memory_mb: u32,
     ) -> Result<OneOffReservation, OneOffRefusal> {
         let key = InstanceKey::hash([rand::random::<[u8; 16]>().as_slice()]);
         let request = OneOffRequest {
             space: "shop".parse().unwrap(),
-            is_check,
+            kind,
             memory_mb,
         };
         budget.reserve_one_off(key, request).await
@@ -150,30 +196,56 @@ mod tests {
         let budget = Budget::new(1000, 100);
         let mut shells = Vec::new();
         for _ in 0..PER_SPACE_MAX {
-            shells.push(reserve(&budget, false, 10).await.unwrap());
+            shells.push(reserve(&budget, Command, 10).await.unwrap());
         }
-        let refused = reserve(&budget, false, 10).await.unwrap_err();
+        let refused = reserve(&budget, Command, 10).await.unwrap_err();
         assert_eq!(refused, OneOffRefusal::SpaceLimit);
-        reserve(&budget, true, 10).await.unwrap();
+        reserve(&budget, Check, 10).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn further_commands_of_a_space_leave_half_of_the_memory() {
         let budget = Budget::new(1000, 100);
-        let _first = reserve(&budget, false, 600).await.unwrap();
-        let refused = reserve(&budget, false, 10).await.unwrap_err();
+        let _first = reserve(&budget, Command, 600).await.unwrap();
+        let refused = reserve(&budget, Command, 10).await.unwrap_err();
         assert_eq!(refused, OneOffRefusal::SpaceLimit);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_space_gets_one_build_and_all_builds_share_half_of_the_memory() {
+        let budget = Budget::new(1000, 100);
+        let build = async |space: &str, memory_mb: u32| {
+            let request = OneOffRequest {
+                space: space.parse().unwrap(),
+                kind: Build,
+                memory_mb,
+            };
+            budget
+                .reserve_one_off(InstanceKey::hash([space.as_bytes()]), request)
+                .await
+        };
+        let _first = reserve(&budget, Build, 200).await.unwrap();
+        assert_eq!(
+            build("shop", 10).await.unwrap_err(),
+            OneOffRefusal::SpaceLimit
+        );
+        let _second = build("blog", 300).await.unwrap();
+        assert_eq!(
+            build("wiki", 10).await.unwrap_err(),
+            OneOffRefusal::SpaceLimit
+        );
+        reserve(&budget, Command, 10).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn command_waits_for_room_within_a_limit() {
         let budget = Budget::new(100, 100);
         let other = budget.adopt(100);
-        let refused = reserve(&budget, false, 10).await.unwrap_err();
+        let refused = reserve(&budget, Command, 10).await.unwrap_err();
         assert_eq!(refused, OneOffRefusal::NoRoom);
         assert_eq!(budget.waiting_one_off(), None);
         let (reserved, ()) =
-            tokio::join!(biased; reserve(&budget, false, 10), async { drop(other) });
+            tokio::join!(biased; reserve(&budget, Command, 10), async { drop(other) });
         assert_eq!(budget.used().memory_mb, 10, "{reserved:?}");
         assert_eq!(budget.waiting_one_off(), None);
     }

@@ -17,11 +17,7 @@ const DEPLOY_FEATURE: &str = "functions.deploy";
     responses((status = 200, description = "The capabilities", body = Capabilities)),
 )]
 pub(super) async fn read() -> JsonLine<Capabilities> {
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
+    let architecture = protocol::build::own_architecture();
     JsonLine(Capabilities {
         platform: Some(format!("linux/{architecture}")),
         features: (FEATURES

@@ -85,6 +85,10 @@ fn requests_and_responses_keep_their_bytes() {
         ResolveLocalImage: "local-image app:1" => r#"["sha256:$DIGEST"]"#;
         ReadImageVolumes: r#"image-volumes ["shop","app:1","sha256:$DIGEST",true]"# => r#"["/data"]"#, "null";
         FindMissingIsolation: "missing-isolation" => "the firewall", "";
+        CanBuild: "can-build" => "true", "false";
+        RunBuildStep: r#"run-build-step {"origin":"n1","id":1,"step":{"space":"shop","is_admin":false,"request":{"layers":["$DIGEST"],"architecture":"amd64","command":["make"],"env":[],"secrets":{"pip":"x"},"noCache":false,"directories":[]}}}"#
+            => r#"{"Ok":{"layer":"$DIGEST","isCached":false,"directories":{}}}"#, r#"{"Err":{"Busy":"it is full"}}"#;
+        RelayStepEvent: r#"relay-step-event [1,{"output":"YQ=="}]"# => "true", "false";
 
         ReadArchive: r#"{"ReadArchive":{"space":"shop","archive":$ARCHIVE,"offset":0,"len":1}}"# => "\0", "";
         ReadBlob: r#"{"ReadBlob":{"space":null,"blob":$BLOB,"offset":0,"len":1}}"# => "\0", "";

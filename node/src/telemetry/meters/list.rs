@@ -190,6 +190,11 @@ pub const METERS: &[Meter] = &[
         &[("operation", FREEZER_OPERATIONS)],
         "freeze, thaw and reclaim operations that failed or timed out",
     ),
+    counter(
+        "hearth_build_steps_total",
+        &[("outcome", &["built", "cached", "failed", "cancelled"])],
+        "build steps that clients requested from this node",
+    ),
     gauge(
         "hearth_engine_up",
         &[],

@@ -3,7 +3,7 @@
 use super::super::stops::STOP_TIMEOUT;
 use super::*;
 use crate::instances::WaitError;
-use crate::instances::budget::one_off::OneOffRequest;
+use crate::instances::budget::one_off::{OneOffKind, OneOffRefusal, OneOffRequest};
 
 #[tokio::test(start_paused = true)]
 async fn longest_idle_instance_above_min_is_evicted() {
@@ -189,7 +189,7 @@ async fn idle_instance_gives_way_to_a_command() {
     let budget = fixture.state.dependencies.budget.clone();
     let request = OneOffRequest {
         space: idle.function.space.clone(),
-        is_check: false,
+        kind: OneOffKind::Command,
         memory_mb: 128,
     };
     let reserving = budget.reserve_one_off(InstanceKey::hash([b"command".as_slice()]), request);
@@ -199,4 +199,44 @@ async fn idle_instance_gives_way_to_a_command() {
     };
     let (reserved, ()) = tokio::join!(biased; reserving, sweeping);
     reserved.unwrap();
+}
+
+fn build_request(memory_mb: u32) -> (InstanceKey, OneOffRequest) {
+    let request = OneOffRequest {
+        space: "builder".parse().unwrap(),
+        kind: OneOffKind::Build,
+        memory_mb,
+    };
+    (InstanceKey::hash([b"build".as_slice()]), request)
+}
+
+#[tokio::test(start_paused = true)]
+async fn build_evicts_an_unused_instance_but_none_in_regular_use() {
+    let used = in_space("one", "used", 128);
+    let idle = in_space("one", "idle", 128);
+    let mut fixture = StateFixture::with_budget(&[&used, &idle], 256);
+    fixture.start_instance(&idle).await.finish(true);
+    use_regularly(&mut fixture, &used).await;
+    let budget = fixture.state.dependencies.budget.clone();
+    let (key, request) = build_request(256);
+    let sweeping = async {
+        let actions = fixture.sweep(&NOT_HOME);
+        assert_eq!(stopped(&actions), ["started-1"]);
+    };
+    let (reserved, ()) = tokio::join!(biased; budget.reserve_one_off(key, request), sweeping);
+    assert_eq!(reserved.unwrap_err(), OneOffRefusal::NoRoom);
+}
+
+#[tokio::test(start_paused = true)]
+async fn build_is_stopped_only_if_a_function_needs_its_memory() {
+    for (build_mb, is_stopped) in [(128, false), (256, true)] {
+        let waiting = in_space("one", "waiting", 128);
+        let mut fixture = StateFixture::with_budget(&[&waiting], 256);
+        let budget = fixture.state.dependencies.budget.clone();
+        let (key, request) = build_request(build_mb);
+        let build = budget.reserve_one_off(key, request).await.unwrap();
+        fixture.wait(&waiting, 1).await;
+        fixture.check_pool(&waiting, &NOT_HOME);
+        assert_eq!(build.preempted.is_cancelled(), is_stopped, "{build_mb} MiB");
+    }
 }

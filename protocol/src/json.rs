@@ -9,10 +9,12 @@ use serde_json::{Error, Value};
 
 mod exported;
 mod unknown;
+mod validate;
 
 pub use exported::read_exported;
 pub(crate) use unknown::{UNKNOWN_FIELDS_MAX, check_unknown_count};
 pub use unknown::{UnknownField, reject_mistakes};
+pub use validate::{split_member, validate};
 
 /// A JSON value to deserialize into a record. JSON has one kind of number, so integer fields accept `4000.0` as 4000. Fields that
 /// store JSON as it was sent are not affected.

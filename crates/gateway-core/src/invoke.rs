@@ -13,11 +13,10 @@ use http1::server::Incoming;
 use protocol::api::{InvokeBody, InvokeRequest};
 use protocol::event::is_json;
 use protocol::invocation::{Chain, TraceContext};
-use protocol::json::{UnknownField, reject_mistakes};
+use protocol::json::{self, UnknownField, reject_mistakes};
 use protocol::media_type::is_binary;
 use protocol::{Component, Effect, ErrorCode, Failure, InvocationId, Qualifier, Space};
 use serde_json::error::Category;
-use serde_json::value::RawValue;
 use tracing::{Instrument, Span};
 
 use crate::answer_body::AnswerBody;
@@ -132,10 +131,11 @@ fn prepare(
 ) -> Result<(ParsedInvokeRequest, Option<Box<AsyncOptions>>), Error> {
     let fields = &parts.headers;
     let body = body::plain(fields, body, &shared.limits)?;
-    let mut sent = parse_body(&body, ignored)?;
+    let mut scratch = Vec::new();
+    let (mut sent, payload) = parse_body(&body, &mut scratch, ignored)?;
     ignored.extend(query_warning(&parts.uri));
     let space = caller.select_space(sent.space.take(), fields, ignored)?;
-    let mut parsed = build_request(id, &body, &sent, space)?;
+    let mut parsed = build_request(id, payload, &sent, space)?;
     let request = &mut parsed.request;
     caller.check(shared, &request.space)?;
     if let CallerIdentity::Function(_, chain) = caller {
@@ -256,11 +256,23 @@ fn respond(
     }
 }
 
-/// Parses the body. Unknown fields that are evidently mistakes are rejected, and the others cause a warning in `ignored`.
-fn parse_body<'a>(body: &'a [u8], ignored: &mut Vec<String>) -> Result<InvokeRequest<'a>, Error> {
-    // Validating the whole body as UTF-8 once is cheaper than validating each string.
-    let parsed = std::str::from_utf8(body)
-        .map_or_else(|_| serde_json::from_slice(body), serde_json::from_str);
+/// Parses the body, and returns the request and its payload, which shares the body's memory. Unknown fields that are evidently
+/// mistakes are rejected, and the others cause a warning in `ignored`.
+fn parse_body<'a>(
+    body: &'a Bytes,
+    scratch: &'a mut Vec<u8>,
+    ignored: &mut Vec<String>,
+) -> Result<(InvokeRequest<'a>, Bytes), Error> {
+    let (text, large_payload): (&[u8], _) = match json::split_member(body, "payload") {
+        Some((rest, payload)) => {
+            *scratch = rest;
+            (scratch.as_slice(), Some(payload))
+        }
+        None => (&body[..], None),
+    };
+    // Validating the whole text as UTF-8 once is cheaper than validating each string.
+    let parsed = std::str::from_utf8(text)
+        .map_or_else(|_| serde_json::from_slice(text), serde_json::from_str);
     let parsed: InvokeBody<'a> = parsed.map_err(|_| explain_parse_error(body))?;
     if !parsed.unknown.is_empty() {
         let names = parsed.unknown.iter();
@@ -275,22 +287,23 @@ fn parse_body<'a>(body: &'a [u8], ignored: &mut Vec<String>) -> Result<InvokeReq
             "{name} was ignored, because the body also has it in snake case"
         ));
     }
-    Ok(parsed.request)
+    let small_payload = parsed.request.payload.map(|json| json.get().as_bytes());
+    let payload = match large_payload.or(small_payload) {
+        Some(payload) => body.slice_ref(payload),
+        None => Bytes::from_static(b"null"),
+    };
+    Ok((parsed.request, payload))
 }
 
-/// Builds the request for the invoker. The payload shares the body's memory.
+/// Builds the request for the invoker.
 fn build_request(
     id: &InvocationId,
-    body: &Bytes,
+    payload: Bytes,
     request: &InvokeRequest<'_>,
     space: Space,
 ) -> Result<ParsedInvokeRequest, Error> {
     let (function_id, qualifier) = Qualifier::split(&request.function_name)
         .map_err(|error| Error::invalid(format!("function_name: {error}")))?;
-    let payload = match request.payload {
-        Some(payload) => body.slice_ref(payload.get().as_bytes()),
-        None => Bytes::from_static(b"null"),
-    };
     let request = invoker::Request {
         id: id.clone(),
         space,
@@ -325,7 +338,7 @@ fn explain_parse_error(body: &[u8]) -> Error {
     if let Err(error) = check_encoding(body) {
         return error;
     }
-    if let Err(error) = serde_json::from_slice::<&RawValue>(body) {
+    if let Err(error) = json::validate(body) {
         return syntax_error(error);
     }
     let is_object = body.trim_ascii_start().first() == Some(&b'{');
@@ -387,7 +400,7 @@ fn answer_body(completed: &CompletedInvocation) -> Result<AnswerBody, Failure> {
         return Ok(wrap(Bytes::from_static(b"null")));
     }
     if content_type.is_some_and(is_json) {
-        let json: &RawValue = serde_json::from_slice(body).map_err(|error| {
+        let result = json::validate(body).map_err(|error| {
             let message = format!("the function responded with invalid JSON: {error}");
             Failure::new(
                 ErrorCode::MalformedAnswer,
@@ -397,7 +410,7 @@ fn answer_body(completed: &CompletedInvocation) -> Result<AnswerBody, Failure> {
             )
             .at_node(&completed.node)
         })?;
-        return Ok(wrap(body.slice_ref(json.get().as_bytes())));
+        return Ok(wrap(body.slice_ref(result)));
     }
     match std::str::from_utf8(body) {
         Ok(text) => {
@@ -440,10 +453,11 @@ mod tests {
 
     fn read_request(body: &str) -> Result<ParsedInvokeRequest, Error> {
         let body = Bytes::copy_from_slice(body.as_bytes());
-        let sent = parse_body(&body, &mut Vec::new())?;
+        let mut scratch = Vec::new();
+        let (sent, payload) = parse_body(&body, &mut scratch, &mut Vec::new())?;
         build_request(
             &InvocationId::random(),
-            &body,
+            payload,
             &sent,
             Space::default_space(),
         )
@@ -531,6 +545,28 @@ mod tests {
             payload(&format!(r#"{{"function_name":"f","payload":{deep}}}"#)),
             deep
         );
+    }
+
+    #[test]
+    fn large_body_has_the_same_result_as_a_small_one() {
+        let outcome = |body: &str| {
+            let parsed = read_request(body).map_err(|error| error.into_failure().message)?;
+            Ok::<_, String>((parsed.request.function_id, parsed.request.payload))
+        };
+        for body in [
+            r#"{"payload": {"a" : [1.00, "\ud800"]} ,"function_name":"f"}"#,
+            r#"{"function_name":"f","payload":null}"#,
+            r#"{"function_name":"f"}"#,
+            r#"{"function_name":"f","payload":[1,2],"payload":3}"#,
+            r#"{"function_name":"f","payload":null,"payload":3}"#,
+            r#"{"function_name":"f","payload":[1,2,]}"#,
+            r#"{"function_name":"f","payload":12x}"#,
+            r#"{"payload":[1,2,3,4],"function_name":5}"#,
+            r#"{"function_name":"f","payload":[1,2,3,4]}x"#,
+        ] {
+            let large = body.to_owned() + &" ".repeat(10_000);
+            assert_eq!(outcome(&large), outcome(body), "{body}");
+        }
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use base64::Engine;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
 /// The data of an event, as it was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,8 +31,8 @@ impl Payload {
         if body.is_empty() || !content_type.is_some_and(is_json) {
             return Ok(Self::Bytes(body));
         }
-        match serde_json::from_slice::<&RawValue>(&body) {
-            Ok(json) => Ok(Self::Json(body.slice_ref(json.get().as_bytes()))),
+        match crate::json::validate(&body) {
+            Ok(json) => Ok(Self::Json(body.slice_ref(json))),
             Err(_) => Err(MalformedJson),
         }
     }

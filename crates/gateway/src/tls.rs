@@ -10,8 +10,6 @@ use arc_swap::ArcSwap;
 use config::settings::CertificateFiles;
 use gateway_core::GatewayState;
 use metrics::{Gauge, gauge};
-use rustls::ServerConfig;
-use rustls::crypto::aws_lc_rs::Ticketer;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -19,11 +17,15 @@ use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::listener::Listener;
+
+mod configs;
+
+use configs::ServerConfigs;
 
 /// The first byte of each record of a handshake (RFC 8446, 5.1). No HTTP method begins with it.
 const HANDSHAKE: u8 = 22;
@@ -50,7 +52,7 @@ pub(crate) enum Acceptor {
     /// The listener has its own certificate.
     Own(Arc<Certificate>),
     /// The handshake fails unless the requested domain has a certificate. Also holds the handshake timeout.
-    DomainsOnly(Arc<ServerConfig>, Duration),
+    DomainsOnly(ServerConfigs, Duration),
 }
 
 /// Finds the certificates of domains. It is set once the edge is built, which is after the listeners' certificates are read.
@@ -92,7 +94,7 @@ struct Contents {
 #[derive(Debug)]
 struct LoadedCertificate {
     contents: Contents,
-    config: Arc<ServerConfig>,
+    configs: ServerConfigs,
     /// When the certificate expires, in seconds since 1970.
     ends_at: i64,
 }
@@ -216,8 +218,8 @@ impl Acceptor {
         domains: DomainCertificates,
         handshake_timeout: Duration,
     ) -> Result<Self, rustls::Error> {
-        let config = Resolver { own: None, domains }.into_config()?;
-        Ok(Self::DomainsOnly(config, handshake_timeout))
+        let configs = ServerConfigs::new(Arc::new(Resolver { own: None, domains }))?;
+        Ok(Self::DomainsOnly(configs, handshake_timeout))
     }
 
     /// Performs the handshake of a connection. The connection is plain if its first byte does not begin a handshake.
@@ -243,11 +245,14 @@ impl Acceptor {
             if first[0] != HANDSHAKE {
                 return Ok(HandshakeOutcome::Plain(stream));
             }
-            let config = match self {
-                Self::Own(certificate) => Arc::clone(&certificate.current.load().config),
-                Self::DomainsOnly(config, _) => Arc::clone(config),
+            let start =
+                LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+            let configs = match self {
+                Self::Own(certificate) => certificate.current.load().configs.clone(),
+                Self::DomainsOnly(configs, _) => configs.clone(),
             };
-            let stream = TlsAcceptor::from(config).accept(stream).await?;
+            let config = configs.choose(&start.client_hello());
+            let stream = start.into_stream(config).await?;
             Ok(HandshakeOutcome::Secure(Box::new(stream)))
         };
         let timed_out = |_| {
@@ -255,19 +260,6 @@ impl Acceptor {
             io::Error::new(io::ErrorKind::TimedOut, message)
         };
         time::timeout(timeout, handshake).await.map_err(timed_out)?
-    }
-}
-
-impl Resolver {
-    fn into_config(self) -> Result<Arc<ServerConfig>, rustls::Error> {
-        let mut config = ServerConfig::builder_with_provider(Arc::new(support::tls::provider()))
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::new(self));
-        config.alpn_protocols = vec![HTTP_2.to_vec(), HTTP_1.to_vec()];
-        // Session tickets save a returning client a round trip, whichever worker serves it.
-        config.ticketer = Ticketer::new()?;
-        Ok(Arc::new(config))
     }
 }
 
@@ -331,12 +323,12 @@ impl LoadedCertificate {
             own: Some(Arc::new(own)),
             domains: Arc::clone(domains),
         };
-        let config = resolver.into_config().map_err(|error| {
+        let configs = ServerConfigs::new(Arc::new(resolver)).map_err(|error| {
             certificate.invalid(format!("a working random number generator, but {error}"))
         })?;
         Ok(Self {
             contents,
-            config,
+            configs,
             ends_at,
         })
     }

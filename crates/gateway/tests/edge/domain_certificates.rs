@@ -12,8 +12,10 @@ use http_body_util::Full;
 use hyper::client::conn::http2::handshake;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use protocol::{Domain, Function, Space};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, HandshakeKind, RootCertStore};
 use store::{MemoryStore, Store};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -145,6 +147,38 @@ async fn only_listeners_for_domains_serve_their_certificates() {
     }
     for address in [addresses.functions, addresses.config] {
         assert!(site.visit(address, HOST).await.is_err());
+    }
+}
+
+/// A client sends a key only for the first group that it lists.
+#[tokio::test]
+async fn handshake_uses_the_key_that_the_client_sent() {
+    let site = Site::start(|_| {}).await;
+    for groups in [
+        vec![X25519, SECP256R1, SECP384R1],
+        vec![SECP256R1, SECP384R1, X25519],
+        vec![SECP384R1, X25519],
+        vec![SECP384R1],
+        vec![X25519MLKEM768, X25519, SECP384R1],
+    ] {
+        let first = groups[0].name();
+        let provider = CryptoProvider {
+            kx_groups: groups,
+            ..support::tls::provider()
+        };
+        let config = ClientConfig::builder_with_provider(Arc::new(provider));
+        let config = config.with_safe_default_protocol_versions().unwrap();
+        let config = config.with_root_certificates(site.roots.clone());
+        let connector = TlsConnector::from(Arc::new(config.with_no_client_auth()));
+        let stream = TcpStream::connect(site.sandbox.addresses.functions).await;
+        let name = ServerName::try_from("localhost").unwrap();
+        let stream = connector.connect(name, stream.unwrap()).await.unwrap();
+        let (_, session) = stream.get_ref();
+        let chosen = session.negotiated_key_exchange_group().unwrap().name();
+        assert_eq!(
+            (chosen, session.handshake_kind()),
+            (first, Some(HandshakeKind::Full))
+        );
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use config::Settings;
 use futures_util::{StreamExt, stream};
+use limits::Share;
 use protocol::invocation::RequestChunks;
 use protocol::{Component, Effect, ErrorCode, Failure};
 use tokio::runtime::Handle;
@@ -25,6 +26,8 @@ use file::BufferFile;
 
 /// A buffer writes to disk once it has more than this in memory.
 pub const MEMORY_BYTES_MAX: usize = 64 * 1024;
+/// The same limit for a buffer that has reserved its memory. Beyond it, a file costs little beside the transfer.
+const RESERVED_BYTES_MAX: usize = 1 << 20;
 /// Bounds the threads that wait for the disk, which the node's other work needs too.
 const DISK_OPERATIONS_MAX: usize = 8;
 
@@ -48,6 +51,8 @@ pub struct Buffer {
     file: Option<BufferFile>,
     /// The newest bytes.
     memory: Vec<u8>,
+    /// Accounts for bytes that stayed in memory instead of going to disk.
+    reservation: Option<Share>,
 }
 
 impl Buffers {
@@ -79,6 +84,7 @@ impl Buffers {
             owner,
             file: None,
             memory: Vec::new(),
+            reservation: None,
         }
     }
 }
@@ -121,6 +127,24 @@ impl Buffer {
             self.memory = memory;
             full
         })
+    }
+
+    /// Like [`Self::spill`], but keeps up to 1 MiB in memory for as long as `reserve` grants that many bytes.
+    ///
+    /// # Errors
+    /// See [`Self::spill`].
+    pub async fn reserve_or_spill(
+        &mut self,
+        reserve: impl FnOnce(u64) -> Option<Share>,
+    ) -> Result<(), BufferFull> {
+        let may_reserve = self.file.is_none()
+            && (MEMORY_BYTES_MAX + 1..=RESERVED_BYTES_MAX).contains(&self.memory.len());
+        let reservation = may_reserve.then_some(self.len()).and_then(reserve);
+        if reservation.is_none() {
+            self.spill().await?;
+        }
+        self.reservation = reservation;
+        Ok(())
     }
 
     /// Takes the oldest bytes; `None` if the queue is empty.

@@ -32,7 +32,7 @@ const RESPONSES: &str = "memory for unread responses (limits.bodies_max)";
 #[derive(Debug)]
 pub struct CallBudgets {
     pub(crate) calls: Arc<FairBudget>,
-    /// The bytes of the large requests that have reached their function's queue or instance.
+    /// The bytes of the large requests that have reached their function's queue or instance, and of the uploads in memory.
     payloads: Arc<FairBudget>,
     /// The bytes of the large responses that are not sent yet.
     responses: Arc<FairBudget>,
@@ -153,6 +153,13 @@ impl CallBudgets {
             held.payload = Some(payload.map_err(|_| rejected(PAYLOADS))?);
         }
         Ok(())
+    }
+
+    /// Reserves memory for an upload that could also go to disk. Slow clients can hold it for long, so uploads leave three
+    /// quarters of the budget to the calls that would be rejected without it.
+    pub fn reserve_for_upload(&self, bytes: u64) -> Option<Share> {
+        let share = self.payloads.take(None, bytes).ok()?;
+        (self.payloads.free() >= self.payloads.capacity() / 4 * 3).then_some(share)
     }
 
     /// Counts a request until its streamed or large response has been sent. An open WebSocket has a permit of its own.

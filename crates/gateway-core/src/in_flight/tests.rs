@@ -49,6 +49,17 @@ fn hanging_function_leaves_calls_and_memory_for_other_functions_of_its_caller() 
 }
 
 #[test]
+fn uploads_use_at_most_a_quarter_of_the_memory() {
+    let (budgets, _dir) = budgets();
+    let reserve = || budgets.reserve_for_upload(MIB as u64);
+    let held: Vec<_> = std::iter::from_fn(reserve).collect();
+    assert_eq!(held.len(), 4);
+    call(&budgets, "healthy", 6 * MIB).unwrap();
+    drop(held);
+    assert_eq!(budgets.payloads.free(), budgets.payloads.capacity());
+}
+
+#[test]
 fn requests_without_a_function_count_for_their_caller() {
     let (budgets, _dir) = budgets();
     let enter = || budgets.enter(Requester::unverified());

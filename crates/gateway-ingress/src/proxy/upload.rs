@@ -115,14 +115,15 @@ impl Transfer {
             return Ok(());
         }
         self.admission = Some(admit(request).await?);
-        let mut stored = self.received.spill().await;
+        let reserve = |bytes| shared.in_flight.reserve_for_upload(bytes);
+        let mut stored = self.received.reserve_or_spill(reserve).await;
         while stored.is_ok() {
             let Some(piece) = self.upload.read().await? else {
                 self.is_complete = true;
                 return Ok(());
             };
             self.received.append(&piece);
-            stored = self.received.spill().await;
+            stored = self.received.reserve_or_spill(reserve).await;
         }
         match stored {
             // Streaming such a body would give some servers an empty one.

@@ -238,6 +238,17 @@ async fn full_buffer_streams_bodies_with_a_length_and_rejects_the_others() {
 }
 
 #[tokio::test]
+async fn body_of_up_to_a_mib_needs_no_disk() {
+    let site = Site::start(32, ByteSize::pib(1)).await;
+    for length in [100_000, MIB] {
+        let answer = site.send(&chunked("buffered.example", length)).await;
+        assert_eq!(answer.text(), format!("length {length}"));
+    }
+    let rejected = site.send(&chunked("buffered.example", MIB + 1)).await;
+    assert_eq!(rejected.status, 503);
+}
+
+#[tokio::test]
 async fn response_is_read_ahead_of_a_client_that_does_not_read() {
     let site = Site::roomy().await;
     let is_read = site.serve_download();

@@ -106,7 +106,8 @@ pub(crate) enum Message {
     /// An exclusive worker was not started, because a peer has a replica.
     StartWithdrawn(StartId, budget::Reservation),
     InstanceStopped(InstanceId),
-    MemoryReclaimed,
+    /// A freeze, sleep or reclaim has ended. Evictions wait for these.
+    TransitionEnded,
     InstancesListed(
         Kind,
         HashSet<InstanceId>,
@@ -321,7 +322,8 @@ impl Incarnation {
                 }
             }
             Message::PoolChecksRequested(keys, _) => state.check_pools(keys, turn),
-            Message::CapacityFreed(_) | Message::MemoryReclaimed => state.on_capacity_freed(turn),
+            Message::CapacityFreed(_) => state.on_capacity_freed(turn),
+            Message::TransitionEnded => state.on_transition_ended(turn),
             Message::SweepDue(_) => {
                 state.on_sweep(turn);
                 state.freeze_idle(|kind| launchers.can_run(kind), turn);
@@ -455,15 +457,14 @@ impl Incarnation {
         self.args.tracker.spawn(async move {
             match task {
                 FreezerTask::Freeze(transition) => transition.freeze(&*launch).await,
-                FreezerTask::Reclaim(transition) => {
-                    transition.reclaim(&*launch).await;
-                    actor.cast(Message::MemoryReclaimed);
-                }
+                FreezerTask::Sleep(transition, reason) => transition.sleep(&*launch, reason).await,
+                FreezerTask::Reclaim(transition) => transition.reclaim(&*launch).await,
                 FreezerTask::Thaw(mut checkout, reason) => {
                     let result = checkout.thaw(&*launch, THAW_TIMEOUT, reason).await;
-                    checkout.finish(result.is_ok());
+                    return checkout.finish(result.is_ok());
                 }
             }
+            actor.cast(Message::TransitionEnded);
         });
     }
 

@@ -92,7 +92,8 @@ fn instance(status: &InstanceStatus, version: Option<Version>) -> ScalingInstanc
         _ if status.is_failing => "unhealthy",
         _ if status.busy > 0 => "busy",
         FreezeState::Running | FreezeState::Thawing => "idle",
-        FreezeState::Freezing => "freezing",
+        FreezeState::Freezing | FreezeState::FallingAsleep => "freezing",
+        _ if status.is_asleep => "sleeping",
         FreezeState::Frozen | FreezeState::Reclaiming | FreezeState::Reclaimed => "frozen",
     };
     ScalingInstance {
@@ -104,6 +105,6 @@ fn instance(status: &InstanceStatus, version: Option<Version>) -> ScalingInstanc
             _ => 0,
         },
         memory_mb: status.memory_mb,
-        reclaimed: status.is_reclaimed,
+        reclaimed: status.is_shrunk && status.freeze == FreezeState::Reclaimed,
     }
 }

@@ -57,7 +57,8 @@ impl InstancePlacement for Routes<'_> {
         let here = &mut sites[0];
         here.starting = here.starting.saturating_add(adopting);
         // Use the value that the peers see, so that all nodes compute the same shares.
-        here.has_room = (site_reader.budget).has_room(registered.key, function.limits().memory_mb);
+        here.has_room = (site_reader.budget)
+            .has_room_without_sleeping(registered.key, function.limits().memory_mb);
         let mut plan = plan(&sites, &site_reader.needs(function));
         // The instances of a peer that this node cannot reach still count.
         plan.on_peers = self.instances(registered.key);

@@ -200,8 +200,6 @@ impl State {
         // instances. An instance keeps its first stop reason, so this order also decides what the history shows.
         self.inventory.retire(key, turn);
         self.inventory.pools[key].apply_health(turn);
-        let checks = self.inventory.pools[key].begin_health_checks(turn.now);
-        turn.actions.extend(checks);
         let view = self.inventory.rollout_view(key, turn);
         self.inventory.roll_out(key, view, turn);
         self.inventory.pools[key].advance_rolling(self.dependencies.start_timeout, turn);
@@ -212,9 +210,12 @@ impl State {
         let entry = &mut self.inventory.pools[key];
         entry.forecast(coming, self.scaler.memory_use_mut());
 
-        // 4. Drain the surplus. Instances that move to peers go first, so that they do not count among those to keep.
+        // 4. Drain the surplus, or put it to sleep. Instances that move to peers go first, so that they do not count among those to keep.
         entry.rebalance(adopting, turn);
-        entry.drain_idle(role, adopting, turn);
+        entry.drain_idle(role, adopting, self.dependencies.settings.sleep_max, turn);
+        // A check that began earlier could connect to a database, and thus keep its instance from sleeping.
+        let checks = entry.begin_health_checks(turn.now);
+        turn.actions.extend(checks);
         self.scaler
             .yield_to_children(&mut self.inventory, key, turn);
 
@@ -396,6 +397,13 @@ impl State {
     /// Scales the blocked pools after capacity or a start permit became free, longest waiting call first.
     pub(super) fn on_capacity_freed(&mut self, turn: &mut Turn<'_>) {
         self.scaler.scale_blocked(&mut self.inventory, turn);
+    }
+
+    /// Continues to free capacity after a freeze, a sleep or a reclaim.
+    pub(super) fn on_transition_ended(&mut self, turn: &mut Turn<'_>) {
+        self.on_capacity_freed(turn);
+        self.scaler
+            .free_capacity_for_node(&mut self.inventory, turn);
     }
 
     pub(super) fn on_start_activity(&mut self, id: StartId, activity: StartActivity) {

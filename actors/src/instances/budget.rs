@@ -29,6 +29,7 @@ struct Shared {
     claims: Mutex<HashMap<InstanceKey, u32>>,
     /// MiB that a pool must leave free for the functions that it calls.
     headroom: Mutex<HashMap<InstanceKey, u64>>,
+    evictable: Mutex<Evictable>,
     nested_calls: NestedCalls,
     /// The instances that belong to no pool.
     one_offs: Mutex<HashMap<InstanceKey, one_off::Entry>>,
@@ -44,12 +45,21 @@ pub struct Used {
     pub instances: u32,
 }
 
+/// The reservations that can be evicted for a start or a wake-up, as of the executor's last sweep.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Evictable {
+    /// The reservations of sleeping instances.
+    pub(crate) sleeping: Used,
+    /// The memory of all idle instances above `scaling.min`, sleeping or not, in MiB.
+    pub(crate) idle_mb: u64,
+}
+
 /// A share of the budget, returned when dropped.
 #[derive(Debug)]
 pub struct Reservation {
     shared: Arc<Shared>,
     memory_mb: u64,
-    /// The part of the memory limit that was reclaimed while the instance is frozen.
+    /// The part of the memory limit that was returned while the instance is frozen.
     returned_mb: u64,
     /// Counts the instance for its pool until it is gone; see [`super::Pool::copies`].
     pub(super) copy: Option<Arc<()>>,
@@ -66,6 +76,7 @@ impl Budget {
                 used: Mutex::default(),
                 claims: Mutex::default(),
                 headroom: Mutex::default(),
+                evictable: Mutex::default(),
                 nested_calls: NestedCalls::default(),
                 one_offs: Mutex::default(),
                 freed: Notify::new(),
@@ -171,9 +182,26 @@ impl Budget {
 
     /// Whether one more instance of a pool fits now.
     pub(crate) fn has_room(&self, key: InstanceKey, memory_mb: u32) -> bool {
-        let used = self.unavailable_to(key);
+        self.fits(self.unavailable_to(key), memory_mb)
+    }
+
+    /// Whether one more instance of a pool fits, if sleeping instances stop for it.
+    pub(crate) fn has_room_without_sleeping(&self, key: InstanceKey, memory_mb: u32) -> bool {
+        self.fits(self.unavailable_to(key).minus(self.sleeping()), memory_mb)
+    }
+
+    fn fits(&self, used: Used, memory_mb: u32) -> bool {
         used.memory_mb + u64::from(memory_mb) <= self.shared.memory_max_mb
             && used.instances < self.shared.instances_max
+    }
+
+    pub(crate) fn set_evictable(&self, evictable: Evictable) {
+        *self.shared.evictable.lock() = evictable;
+    }
+
+    /// The part of [`Self::used`] that sleeping instances held at the last sweep.
+    pub(crate) fn sleeping(&self) -> Used {
+        self.shared.evictable.lock().sleeping
     }
 
     /// Whether an instance of this size would fit on an empty node.
@@ -213,6 +241,15 @@ fn claimed_against(claims: &HashMap<InstanceKey, u32>, key: InstanceKey) -> Used
     }
 }
 
+impl Used {
+    pub(crate) fn minus(self, other: Self) -> Self {
+        Self {
+            memory_mb: self.memory_mb.saturating_sub(other.memory_mb),
+            instances: self.instances.saturating_sub(other.instances),
+        }
+    }
+}
+
 impl Reservation {
     /// The memory that is reserved now, in MiB.
     pub(crate) fn memory_mb(&self) -> u64 {
@@ -237,6 +274,15 @@ impl Reservation {
     pub(crate) fn can_restore(&self) -> bool {
         !self.is_shrunk()
             || self.shared.used.lock().memory_mb + self.returned_mb <= self.shared.memory_max_mb
+    }
+
+    /// Whether [`Self::restore`] would succeed once other idle instances have slept or stopped.
+    pub(crate) fn can_restore_after_evictions(&self) -> bool {
+        self.can_restore() || {
+            let idle_mb = self.shared.evictable.lock().idle_mb;
+            let needed_mb = self.shared.used.lock().memory_mb + self.returned_mb;
+            needed_mb <= self.shared.memory_max_mb + idle_mb.saturating_sub(self.memory_mb)
+        }
     }
 
     /// Reserves the instance's full memory limit again. Returns false if it does not fit.

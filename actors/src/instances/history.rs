@@ -32,6 +32,7 @@ pub(crate) enum Step {
     Start,
     Adopt,
     Freeze,
+    Sleep,
     Thaw,
     Reclaim,
     Stop,
@@ -57,7 +58,7 @@ impl History {
         }
     }
 
-    /// Adds an entry. Freezes and thaws are frequent, so they may push other entries out of only half of the history.
+    /// Adds an entry. Freezes, sleeps and thaws are frequent, so they may push other entries out of only half of the history.
     pub(crate) fn record(
         &self,
         step: Step,
@@ -70,7 +71,8 @@ impl History {
         }
         let mut entries = self.entries.lock();
         if entries.len() == ENTRIES_MAX {
-            let is_routine = |entry: &Entry| matches!(entry.step, Step::Freeze | Step::Thaw);
+            let is_routine =
+                |entry: &Entry| matches!(entry.step, Step::Freeze | Step::Sleep | Step::Thaw);
             let routine = entries.iter().filter(|entry| is_routine(entry)).count();
             let oldest = entries.iter().position(is_routine);
             entries.remove(oldest.filter(|_| routine >= ENTRIES_MAX / 2).unwrap_or(0));

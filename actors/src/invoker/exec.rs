@@ -123,7 +123,7 @@ fn choose<'a>(
     }
     let best = found
         .into_iter()
-        .min_by_key(|(_, instance)| instance.state == "unhealthy");
+        .min_by_key(|(_, instance)| (instance.state == "unhealthy", instance.state == "sleeping"));
     best.ok_or_else(|| {
         let mut why = "has no running instance".to_owned();
         why.extend(prefix.map(|prefix| format!(" {prefix:?}")));
@@ -143,7 +143,13 @@ async fn thaw_and_hold(
         return Ok(hold);
     }
     let checkout = pool.checkout_matching(|other| other == id, Instant::now());
-    let mut checkout = checkout.await.ok_or_else(stopped)?;
+    let mut checkout = checkout.await;
+    if checkout.is_none() && pool.status().shrunk > 0 {
+        // The executor frees the memory to wake an instance only for a waiting call.
+        let waited = pool.checkout(Instant::now() + THAW_TIMEOUT).await;
+        checkout = waited.ok().filter(|checkout| checkout.instance_id() == id);
+    }
+    let mut checkout = checkout.ok_or_else(stopped)?;
     let thawed = checkout
         .thaw(launch, THAW_TIMEOUT, "a command enters it")
         .await;

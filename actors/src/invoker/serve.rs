@@ -294,6 +294,11 @@ impl Invoker {
                 AttemptOutcome::Failed(choose::shed_at(why, registered, pool))
             }
             Choice::Shed(why) => AttemptOutcome::Failed(choose::shed(why, registered)),
+            // The slot that this node has announced is free as soon as the executor has made space to wake its instance.
+            Choice::Local if pool.status().shrunk > 0 => {
+                self.wait_and_run(pool, registered, invocation, attempt)
+                    .await
+            }
             // `wait_and_run` takes a slot that has just become free at once.
             Choice::Local | Choice::Wait | Choice::Cold | Choice::Peer(_) | Choice::ColdAt(_)
                 if may_start =>

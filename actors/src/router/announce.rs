@@ -80,6 +80,7 @@ impl Announcer {
     /// Builds this node's current state.
     pub fn state(&self) -> LocalState {
         let used = self.budget.used();
+        let sleeping = self.budget.sleeping();
         let images = self
             .launchers
             .get(Kind::Container)
@@ -101,6 +102,8 @@ impl Announcer {
                 instances_max: self.budget.instances_max(),
                 memory_used_mb: used.memory_mb,
                 memory_max_mb: self.budget.memory_max_mb(),
+                sleeping: sleeping.instances,
+                sleeping_mb: sleeping.memory_mb,
             },
             hints: self.hints(),
             images: images.iter().take(self.images_max).cloned().collect(),
@@ -108,17 +111,24 @@ impl Announcer {
         }
     }
 
-    /// Keys with instances or starts: those with calls first, then those with most free slots.
+    /// Keys with instances or starts: those with calls first, then those with running instances, then those with most free slots.
     fn hints(&self) -> Vec<CapacityHint> {
         let pools = self.pools.load();
-        let needs_help = self.condition.is_saturated() || self.condition.is_leaving();
+        let is_leaving = self.condition.is_leaving();
+        let needs_help = self.condition.is_saturated() || is_leaving;
         let hints = pools.active().filter_map(|(key, pool, registered)| {
             let status = pool.status();
             let tells_calls = needs_help || status.waiters > 0;
             // Peers evict instances of other releases for these calls, so report them even without an instance.
             let is_waiting =
                 status.waiters > 0 && registered.release.is_some() && pool.pool().is_some();
-            (status.open > 0 || status.starting > 0 || is_waiting).then_some(CapacityHint {
+            // Peers replace the instances of a leaving node, which sleeping ones are not worth.
+            let open = if is_leaving {
+                status.awake()
+            } else {
+                status.open
+            };
+            (open > 0 || status.starting > 0 || is_waiting).then_some(CapacityHint {
                 key,
                 free_slots: status.free_slots,
                 instances: status.open,
@@ -131,7 +141,15 @@ impl Announcer {
             })
         });
         let mut hints: Vec<CapacityHint> = hints.collect();
-        hints.sort_by_key(|hint| (hint.busy == 0, std::cmp::Reverse(hint.free_slots), hint.key));
+        hints.sort_by_key(|hint| {
+            let is_frozen = hint.frozen > 0 && hint.frozen == hint.instances;
+            (
+                hint.busy == 0,
+                is_frozen,
+                std::cmp::Reverse(hint.free_slots),
+                hint.key,
+            )
+        });
         hints.splice(..0, worker_copies(&pools));
         hints.truncate(self.hints_max);
         hints

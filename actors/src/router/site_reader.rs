@@ -75,6 +75,7 @@ impl SiteReader {
     pub(crate) fn complete_here(&self, site: Site, registered: &RegisteredFunction) -> Site {
         let function = &registered.function;
         let kind = Kind::of(function);
+        let used = self.budget.used().minus(self.budget.sleeping());
         Site {
             can_run: self.launchers.can_run(kind)
                 && function.may_run_on(&self.labels)
@@ -87,7 +88,7 @@ impl SiteReader {
             has_room: self.budget.could_fit(function.limits().memory_mb),
             has_problem: self.condition.problem().is_some(),
             is_leaving: self.condition.is_leaving(),
-            memory_load: ratio(self.budget.used().memory_mb, self.budget.memory_max_mb()),
+            memory_load: ratio(used.memory_mb, self.budget.memory_max_mb()),
             rank: rank(ranking_key(function, registered.key), &self.node_id),
             zone: self.zone,
             ..site
@@ -136,16 +137,17 @@ pub(crate) fn complete(site: Site, route: &PeerRoute, registered: &RegisteredFun
     let function = &registered.function;
     let state = &route.state;
     let load = &state.load;
-    let memory_mb = load
-        .memory_used_mb
-        .saturating_add(function.limits().memory_mb.into());
+    // Sleeping instances stop for any start.
+    let used_mb = load.memory_used_mb.saturating_sub(load.sleeping_mb);
+    let instances = load.instances.saturating_sub(load.sleeping);
+    let memory_mb = used_mb.saturating_add(function.limits().memory_mb.into());
     Site {
         can_run: route.can_run(function),
         has_image: route.has_image(function),
-        has_room: memory_mb <= load.memory_max_mb && load.instances < load.instances_max,
+        has_room: memory_mb <= load.memory_max_mb && instances < load.instances_max,
         has_problem: state.problem.is_some(),
         is_leaving: state.is_leaving,
-        memory_load: ratio(load.memory_used_mb, load.memory_max_mb),
+        memory_load: ratio(used_mb, load.memory_max_mb),
         rank: rank(ranking_key(function, registered.key), &route.peer.id),
         zone: zone_hash(state),
         ..site

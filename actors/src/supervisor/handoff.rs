@@ -170,7 +170,7 @@ impl Handoff {
         let pools = self.pools.load();
         let routes = self.routes.load();
         let open = pools.active().filter_map(|(_, kind, registered)| {
-            let pool = kind.pool().filter(|pool| pool.status().open > 0)?;
+            let pool = kind.pool().filter(|pool| pool.status().awake() > 0)?;
             let sites = self.site_reader.sites(registered, kind, &routes);
             let needs = self.site_reader.needs(&registered.function);
             let takeover = if Workload::of(&registered.function).is_pinned() {

@@ -146,6 +146,10 @@ pub struct Load {
     pub memory_used_mb: u64,
     /// The most memory all instances may reserve, in MiB.
     pub memory_max_mb: u64,
+    /// The `instances` that sleep.
+    pub sleeping: u32,
+    /// The part of `memory_used_mb` that sleeping instances reserve.
+    pub sleeping_mb: u64,
 }
 
 /// A node's CPU capacity and usage.

@@ -1,7 +1,7 @@
 //! Tracks the pools that cannot start an instance yet, and chooses what to evict for them.
 //!
-//! Memory is first reclaimed from frozen instances. If that is not enough, the node evicts the least valuable idle
-//! instances, then instances of spaces that exceed their fair share, and finally instances of functions in the same space
+//! Idle instances first go to sleep, and memory is reclaimed from those with `scaling.freeze`. If that is not enough, the node
+//! evicts the least valuable idle instances, then instances of spaces that exceed their fair share, and finally instances of functions in the same space
 //! that have several. It never evicts a protected instance. The last instance of a function in regular use does not count
 //! as idle, unless the pool that needs capacity has no instance on any node.
 
@@ -15,17 +15,19 @@ use tokio::time::Instant;
 use super::children::Children;
 use super::demand::MemoryUse;
 use super::eviction::Eviction;
+use super::freeze::FreezerTask;
 use super::resources::Resources;
 use super::share::FairShare;
 use super::standby::Standby;
 use super::{InstancePlacement, Inventory, Turn, neighbours};
+use crate::instances::budget::Evictable;
 use crate::instances::budget::one_off::OneOffKind;
 use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
 use crate::instances::standby::Urgency;
 use crate::instances::stop_reason::StopReason;
 use crate::instances::{Budget, Kind};
 
-/// A function that uses at least `1 / OWN_SHARE` of the node's memory or instance limit evicts nothing.
+/// A function that uses at least `1 / OWN_SHARE` of the node's memory or instance limit evicts only sleeping instances.
 const OWN_SHARE: u64 = 2;
 
 /// How long a pool that gave up an instance evicts nothing. Otherwise its backlog would take the memory back after one call.
@@ -53,6 +55,10 @@ struct Candidate {
     /// Expected invocations per second and reserved MiB.
     value: f64,
     is_slow_to_stop: bool,
+    /// Whether the instance can sleep, and its function allows that.
+    may_sleep: bool,
+    /// Whether its function has `scaling.freeze`.
+    may_reclaim: bool,
     /// Whether its function is in regular use, and would have no instance left on this node.
     is_last_in_use: bool,
 }
@@ -97,9 +103,21 @@ impl Capacity {
         self.yielded_at.retain(|_, at| now < *at + YIELD_TIME);
     }
 
-    /// Releases the claims of pools that did not ask for capacity during the sweep.
-    pub(super) fn finish_sweep(&self) {
+    /// Releases the claims of pools that did not ask for capacity during the sweep, and publishes what could be evicted.
+    pub(super) fn finish_sweep(&self, inventory: &Inventory) {
         self.budget.retain_claims(|key| self.starved.contains(key));
+        let mut evictable = Evictable::default();
+        for Candidate { instance, .. } in self.candidates(inventory, None) {
+            evictable.idle_mb += instance.memory_mb;
+            if instance.is_asleep {
+                evictable.sleeping.memory_mb += instance.memory_mb;
+                evictable.sleeping.instances += 1;
+            }
+        }
+        self.budget.set_evictable(evictable);
+        let sleeping = evictable.sleeping;
+        metrics::gauge!("hearth_instances_sleeping").set(sleeping.instances);
+        metrics::gauge!("hearth_instances_sleeping_bytes").set((sleeping.memory_mb << 20) as f64);
     }
 
     /// Updates the memory that a pool must leave free for its nested calls. A function may always have one instance.
@@ -133,7 +151,7 @@ impl Capacity {
             return Vec::new();
         }
         let entry = &inventory.pools[key];
-        let idle = self.candidates(inventory, key);
+        let idle = self.candidates(inventory, Some(key));
         let idle_mb: u64 = idle.iter().map(|idle| idle.instance.memory_mb).sum();
         let can_spare = entry.pool().is_some_and(|pool| {
             let status = pool.status();
@@ -144,7 +162,7 @@ impl Capacity {
         Vec::from_iter((can_spare && is_lacking).then_some(eviction))
     }
 
-    /// Chooses what to evict so that a pool can thaw a reclaimed instance or, if it has none, start a new one.
+    /// Chooses what to evict so that a pool can wake a sleeping or reclaimed instance or, if it has none, start a new one.
     pub(super) fn evictions_for(
         &self,
         inventory: &Inventory,
@@ -152,45 +170,41 @@ impl Capacity {
         turn: &Turn<'_>,
     ) -> Vec<Eviction> {
         let now = turn.now;
-        let has_yielded = self.yielded_at.contains_key(&for_key) && inventory.present(for_key) > 0;
-        if has_yielded || inventory.stops.frees_capacity_soon(now) {
+        let entry = &inventory.pools[for_key];
+        let has_yielded =
+            self.yielded_at.contains_key(&for_key) && inventory.present_with_memory(for_key) > 0;
+        let awaits_stop = inventory.stops.frees_capacity_soon(now);
+        // A stop can take seconds, which is too long for a wake-up.
+        if has_yielded || (awaits_stop && entry.pool_kind().status().shrunk == 0) {
             return Vec::new();
         }
-        let Some(shortage) = self.shortage(inventory, for_key) else {
-            return Vec::new();
+        let shortage = self.shortage(inventory, for_key);
+        let mut candidates = self.candidates(inventory, Some(for_key));
+        // Without `scaling.sleep`, a sleeping instance would be gone by now, so none of these rules spares it.
+        let mut spare = |is_spared: &dyn Fn(&Candidate) -> bool| {
+            candidates.retain(|candidate| candidate.instance.is_asleep || !is_spared(candidate));
         };
-        let mut candidates = self.candidates(inventory, for_key);
-        let entry = &inventory.pools[for_key];
-        // A reclaimed instance cannot serve before it has its memory back.
-        if inventory.in_cluster(for_key, turn.placement) > entry.pool_kind().status().reclaimed {
+        let is_too_large = self.is_too_large(inventory, for_key);
+        spare(&|_| is_too_large);
+        if !inventory.is_starving(for_key, turn.placement) {
             // Instances on peers do not excuse this, because a backlog would make every node evict its own at the same time.
-            candidates.retain(|candidate| !candidate.is_last_in_use);
+            spare(&|candidate| candidate.is_last_in_use);
         }
         if FairShare::new(inventory, &self.budget).is_exceeded_without_calls(entry, now) {
             let space = &entry.function().space;
-            candidates
-                .retain(|candidate| inventory.pools[candidate.key].function().space == *space);
+            spare(&|candidate| inventory.pools[candidate.key].function().space != *space);
         }
         if let Some(standby) = entry.standby().filter(|_| !entry.has_waiters()) {
             // The old instances still serve, even if they are idle at this moment.
-            candidates.retain(|candidate| !standby.replaces(candidate.key));
+            spare(&|candidate| standby.replaces(candidate.key));
         }
-        let in_state =
-            |state| (candidates.iter()).find(move |candidate| candidate.instance.freeze == state);
-        if in_state(FreezeState::Reclaiming).is_some() {
+        if let Some(evictions) = shrink_one(&candidates, shortage) {
+            return evictions;
+        }
+        let lacking = lacking(&candidates, shortage);
+        if awaits_stop || (is_too_large && lacking != Resources::default()) {
             return Vec::new();
         }
-        if shortage.instances == 0
-            && shortage.memory_mb > 0
-            && let Some(frozen) = in_state(FreezeState::Frozen)
-            && let Some(transition) = frozen.pool.begin_reclaim(&frozen.instance.id)
-        {
-            return vec![Eviction::Reclaim(frozen.kind, transition)];
-        }
-        let idle = candidates
-            .iter()
-            .map(|candidate| Resources::of_instance(candidate.instance.memory_mb));
-        let lacking = idle.fold(shortage, Resources::minus);
         if lacking != Resources::default() {
             let idle = candidates
                 .iter()
@@ -254,13 +268,26 @@ impl Capacity {
         if kind == OneOffKind::Build {
             return victims(self.unused_candidates(inventory, key), shortage);
         }
-        let candidates = self.candidates(inventory, key);
-        let idle = (candidates.iter())
-            .map(|candidate| Resources::of_instance(candidate.instance.memory_mb));
-        if idle.fold(shortage, Resources::minus) != Resources::default() {
+        let candidates = self.candidates(inventory, Some(key));
+        if inventory.stops.frees_capacity_soon(now)
+            || lacking(&candidates, shortage) != Resources::default()
+        {
             return Vec::new();
         }
-        victims(candidates, shortage)
+        shrink_one(&candidates, shortage).unwrap_or_else(|| victims(candidates, shortage))
+    }
+
+    /// Puts instances back to sleep while the node exceeds its memory. After a crash, it adopts them all with their full limits.
+    pub(super) fn evictions_for_excess(&self, inventory: &Inventory) -> Vec<Eviction> {
+        if self.budget.used().memory_mb <= self.budget.memory_max_mb() {
+            return Vec::new();
+        }
+        let candidates = self.candidates(inventory, None);
+        if candidates.iter().any(Candidate::is_shrinking) {
+            return Vec::new();
+        }
+        let sleep = |candidate: &Candidate| candidate.begin_sleep(StopReason::MemoryExceeded);
+        Vec::from_iter(candidates.iter().find_map(sleep))
     }
 
     /// Evicts from spaces above their fair share or from neighbours, and claims the capacity. `lacking` is what the `idle` instances
@@ -296,38 +323,39 @@ impl Capacity {
         Vec::new()
     }
 
-    /// The resources that a pool lacks for one more running instance; `None` if it is too large to evict others.
-    fn shortage(&self, inventory: &Inventory, key: InstanceKey) -> Option<Resources> {
-        let entry = inventory.pools.get(key)?;
+    /// Whether a pool has reached its [`OWN_SHARE`].
+    fn is_too_large(&self, inventory: &Inventory, key: InstanceKey) -> bool {
+        let entry = &inventory.pools[key];
+        let memory_mb = u64::from(entry.function().limits().memory_mb);
+        let own = entry.pool_kind().instances() + inventory.coming(key);
+        let own = u64::from(own.saturating_sub(entry.pool_kind().status().shrunk));
+        own * memory_mb * OWN_SHARE >= self.budget.memory_max_mb()
+            || own * OWN_SHARE >= u64::from(self.budget.instances_max())
+    }
+
+    /// The resources that a pool lacks for one more running instance.
+    fn shortage(&self, inventory: &Inventory, key: InstanceKey) -> Resources {
+        let entry = &inventory.pools[key];
         let budget = &self.budget;
         let memory_mb = u64::from(entry.function().limits().memory_mb);
-        let mut reclaimed = entry
-            .pool()
-            .map(|pool| pool.instances())
-            .unwrap_or_default();
-        reclaimed.retain(|instance| instance.is_open && instance.is_reclaimed);
-        let own = u64::from(entry.pool_kind().instances() + inventory.coming(key))
-            .saturating_sub(reclaimed.len() as u64);
-        if own * memory_mb * OWN_SHARE >= budget.memory_max_mb()
-            || own * OWN_SHARE >= u64::from(budget.instances_max())
-        {
-            return None;
-        }
-        let held_mb = reclaimed.iter().map(|instance| instance.memory_mb).max();
+        let instances = entry.pool().into_iter().flat_map(|pool| pool.instances());
+        let shrunk = instances.filter(|instance| instance.is_open && instance.is_shrunk);
+        let held_mb = shrunk.map(|instance| instance.memory_mb).max();
         let used = budget.unavailable_to(key);
         let instances = used.instances + u32::from(held_mb.is_none());
-        Some(Resources {
+        Resources {
             memory_mb: (used.memory_mb + memory_mb - held_mb.unwrap_or(0))
                 .saturating_sub(budget.memory_max_mb()),
             instances: instances.saturating_sub(budget.instances_max()).into(),
-        })
+        }
     }
 
     /// The evictable instances in eviction order: quick to stop before slow, frozen before running, then least valuable
     /// first.
-    fn candidates(&self, inventory: &Inventory, for_key: InstanceKey) -> Vec<Candidate> {
+    fn candidates(&self, inventory: &Inventory, for_key: Option<InstanceKey>) -> Vec<Candidate> {
         let mut candidates = Vec::new();
-        let children = Children::of(inventory, self.budget.nested_calls(), for_key);
+        let children = for_key.map(|key| Children::of(inventory, self.budget.nested_calls(), key));
+        let children = children.unwrap_or_default();
         for (key, entry) in inventory.pools.active() {
             let Some(pool) = entry
                 .pool()
@@ -347,9 +375,9 @@ impl Capacity {
                     instance.idle_since,
                 )
             });
-            if key == for_key {
+            if Some(key) == for_key {
                 // Spare the last one, which is the instance to be thawed.
-                idle.retain(|instance| instance.is_reclaimed);
+                idle.retain(|instance| instance.is_shrunk);
                 idle.pop();
             }
             let kept = (function.scaling().min)
@@ -363,6 +391,8 @@ impl Capacity {
                     key,
                     kind: Kind::of(function),
                     pool: Arc::clone(pool),
+                    may_sleep: instance.can_sleep && function.scaling().sleep,
+                    may_reclaim: function.scaling().freeze,
                     instance,
                     value,
                     is_slow_to_stop: inventory.stops.is_slow(function),
@@ -384,6 +414,62 @@ impl Capacity {
         });
         candidates
     }
+}
+
+impl Candidate {
+    /// Whether the instance is in a transition, after which it will have less memory, or be able to sleep.
+    fn is_shrinking(&self) -> bool {
+        let state = self.instance.freeze;
+        state.is_in_transition() && (state.is_frozen() || self.may_sleep)
+    }
+
+    fn begin_sleep(&self, reason: StopReason) -> Option<Eviction> {
+        let transition = self
+            .may_sleep
+            .then(|| self.pool.begin_sleep(&self.instance.id))??;
+        Some(Eviction::Shrink(
+            self.kind,
+            FreezerTask::Sleep(transition, reason),
+        ))
+    }
+
+    fn begin_reclaim(&self) -> Option<Eviction> {
+        let transition = self
+            .may_reclaim
+            .then(|| self.pool.begin_reclaim(&self.instance.id))??;
+        Some(Eviction::Shrink(
+            self.kind,
+            FreezerTask::Reclaim(transition),
+        ))
+    }
+}
+
+/// What is still missing once all candidates have stopped.
+fn lacking(candidates: &[Candidate], shortage: Resources) -> Resources {
+    let sizes =
+        (candidates.iter()).map(|candidate| Resources::of_instance(candidate.instance.memory_mb));
+    sizes.fold(shortage, Resources::minus)
+}
+
+/// Frees memory without stopping a candidate, one at a time because the gain is unknown. Returns `None` if that is not
+/// possible, and no eviction while an earlier one is in progress.
+fn shrink_one(candidates: &[Candidate], shortage: Resources) -> Option<Vec<Eviction>> {
+    if candidates.iter().any(Candidate::is_shrinking) {
+        return Some(Vec::new());
+    }
+    if shortage.memory_mb == 0 {
+        return None;
+    }
+    // A running instance sleeps only where it would be stopped, which is not the case if that would free too little.
+    let is_enough = lacking(candidates, shortage) == Resources::default();
+    let mut sleepers =
+        (candidates.iter()).filter(|candidate| is_enough || candidate.instance.freeze.is_frozen());
+    let mut eviction =
+        sleepers.find_map(|candidate| candidate.begin_sleep(StopReason::LeastValuable));
+    if eviction.is_none() && shortage.instances == 0 {
+        eviction = candidates.iter().find_map(Candidate::begin_reclaim);
+    }
+    eviction.map(|eviction| vec![eviction])
 }
 
 /// The candidates to stop: beginning with the last, each is spared if the remaining ones cover the shortage.

@@ -39,7 +39,7 @@ impl Children {
                     continue;
                 }
                 children.keys.insert(child.key);
-                if inventory.present(child.key) == 0 {
+                if inventory.present_with_memory(child.key) == 0 {
                     missing_mb = missing_mb.max(function.limits().memory_mb);
                 }
                 level.extend(nested_calls.children(space, &id));

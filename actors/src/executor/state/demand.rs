@@ -157,9 +157,10 @@ impl PoolDemand {
         let memory_mb = function.limits().memory_mb;
         let watched_since = *self.watched_since.get_or_insert(now);
         let mut need = pool.take_need();
-        let open = pool.status().open;
-        let up = open.saturating_add(coming);
-        let is_starting = open == 0 && coming > 0;
+        let status = pool.status();
+        // Sleeping instances use only spare memory, so they do not affect its price. They do replace a start ahead of a call.
+        let up = status.awake().saturating_add(coming);
+        let is_starting = status.open == 0 && coming > 0;
         if std::mem::replace(&mut self.was_starting, is_starting) || is_starting {
             // Calls pile up during a start. They would not have run at the same time.
             need.now = need.now.min(up);
@@ -180,7 +181,8 @@ impl PoolDemand {
             self.demand.observe(now, watched_since, need.peak, need.now);
             let cost = memory.price.of_instance(memory_mb);
             let decision = decide(&self.demand, up, cost, now);
-            self.ahead = decision.instances.saturating_sub(up.max(need.now));
+            let ready = up.saturating_add(status.sleeping);
+            self.ahead = decision.instances.saturating_sub(ready.max(need.now));
             self.decision = Some(decision);
             let wall_ms = |due: Seconds| {
                 unix_ms(

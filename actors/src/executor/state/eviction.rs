@@ -10,13 +10,12 @@ use super::pools::{PoolEntry, PoolTable};
 use super::starts::StartId;
 use super::turn::{Action, Turn};
 use crate::instances::Kind;
-use crate::instances::pool::Transition;
 use crate::instances::stop_reason::StopReason;
 
 /// One way to free capacity.
 pub(super) enum Eviction {
-    /// Reclaim the memory of a frozen instance.
-    Reclaim(Kind, Transition),
+    /// Put an instance to sleep, or reclaim the memory of a frozen one.
+    Shrink(Kind, FreezerTask),
     /// Stop an instance for the given reason, unless it has just received a call.
     DrainIfIdle(InstanceKey, InstanceId, StopReason),
     /// Stop an instance for the given reason, once its calls have finished.
@@ -75,10 +74,7 @@ impl Eviction {
                 }
                 return;
             }
-            Self::Reclaim(kind, transition) => {
-                let task = FreezerTask::Reclaim(transition);
-                return turn.actions.push(Action::Freezer { kind, task });
-            }
+            Self::Shrink(kind, task) => return turn.actions.push(Action::Freezer { kind, task }),
             Self::AwaitStop(id) => return inventory.stops.await_capacity(&id, turn.now),
             Self::CancelStart(id, reason) => {
                 if inventory.starts.cancel(id) {

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::{Action, PoolTable};
 use crate::instances::Kind;
 use crate::instances::pool::{Checkout, Transition};
+use crate::instances::stop_reason::StopReason;
 
 /// Limits freezes and thaws per sweep, because starts queue behind them in a container engine.
 const TASKS_MAX: usize = 64;
@@ -15,6 +16,8 @@ const TASKS_MAX: usize = 64;
 #[derive(Debug)]
 pub(in crate::executor) enum FreezerTask {
     Freeze(Transition),
+    /// Includes the reason for which the instance would stop.
+    Sleep(Transition, StopReason),
     Reclaim(Transition),
     /// Includes the reason for the scaling history.
     Thaw(Checkout, &'static str),
@@ -41,13 +44,8 @@ pub(super) fn freeze_idle(
         }
         let action = |task| Action::Freezer { kind, task };
         let freezes = entry.function().scaling().freeze;
-        let reason = if freezes {
-            "a call was cancelled during the thaw"
-        } else {
-            "scaling.freeze was turned off"
-        };
         while actions.len() < TASKS_MAX
-            && let Some(checkout) = pool.take_to_thaw(freezes)
+            && let Some((checkout, reason)) = pool.take_to_thaw(freezes)
         {
             actions.push(action(FreezerTask::Thaw(checkout, reason)));
         }

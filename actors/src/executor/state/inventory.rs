@@ -79,6 +79,21 @@ impl Inventory {
             .saturating_add(placement.instances(key))
     }
 
+    /// Counts the instances of a pool that are open, starting or being adopted, and have their full memory.
+    pub(super) fn present_with_memory(&self, key: InstanceKey) -> u32 {
+        let shrunk = self.pools.pool(key).map_or(0, |pool| pool.status().shrunk);
+        self.present(key).saturating_sub(shrunk)
+    }
+
+    /// Whether no instance can serve a pool's calls until this node frees memory. Calls that wait here to wake an instance have
+    /// found no free slot on a peer.
+    pub(super) fn is_starving(&self, key: InstanceKey, placement: &dyn InstancePlacement) -> bool {
+        match self.present(key) {
+            0 => self.in_cluster(key, placement) == 0,
+            _ => self.present_with_memory(key) == 0,
+        }
+    }
+
     /// Whether a pool has an instance in any phase before its stop.
     pub(super) fn has_instances(&self, key: InstanceKey) -> bool {
         let entry = self.pools.get(key);

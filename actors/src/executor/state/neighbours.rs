@@ -23,7 +23,7 @@ pub(super) fn evictions(
 ) -> Option<Vec<Eviction>> {
     let is_for_calls = starving.has_waiters();
     let is_needed = is_for_calls || starving.standby().is_some();
-    if !is_needed || inventory.in_cluster(starving.registered().key, placement) > 0 {
+    if !is_needed || !inventory.is_starving(starving.registered().key, placement) {
         return None;
     }
     let space = &starving.function().space;

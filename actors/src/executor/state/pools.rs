@@ -179,7 +179,7 @@ impl PoolTable {
             (name_of(entry.registered()), version)
         };
         let with_instances = self.active().filter_map(|(_, entry)| {
-            let pool = entry.pool().filter(|pool| pool.status().open > 0)?;
+            let pool = entry.pool().filter(|pool| pool.status().awake() > 0)?;
             // Include the demand since the last sweep, and put it back because the old pool may stay in use.
             let needed = pool.take_need().peak;
             pool.note_need(needed);
@@ -215,7 +215,9 @@ impl PoolTable {
         starts: &Starts,
     ) {
         let is_serving = self.get(from).is_some_and(PoolEntry::is_current)
-            && self.pool(from).is_some_and(|pool| pool.status().open > 0);
+            && self
+                .pool(from)
+                .is_some_and(|pool| pool.status().awake() > 0);
         let is_unused =
             self.is_empty(to, starts) && self.get(to).is_some_and(|new| !new.has_waiters());
         if is_serving

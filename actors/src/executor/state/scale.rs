@@ -1,4 +1,4 @@
-//! Decides how many instances a pool starts, and which idle ones it stops. All functions are pure.
+//! Decides how many instances a pool starts, and which idle ones it stops or puts to sleep. All functions are pure.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -15,6 +15,9 @@ const UNKNOWN_CALL_TIME: Duration = Duration::from_millis(200);
 
 /// How long first instances may take to work off the calls that waited for them, before more are worth starting.
 const COLD_CATCH_UP: Duration = Duration::from_millis(100);
+
+/// How long calls wait for the memory to wake an instance. It then stops, so that another node can use its part of `scaling.max`.
+const WAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The calls that wait in a pool.
 #[derive(Debug, Clone, Copy, Default)]
@@ -55,6 +58,19 @@ pub(super) struct IdlePolicy {
     /// Instances that the forecast asks for.
     pub(super) forecast: u32,
     pub(super) is_superseded: bool,
+}
+
+/// The limits on the sleeping instances of a pool.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct SleepPolicy {
+    /// `scaling.sleep`.
+    pub(super) is_enabled: bool,
+    /// Instances that must be awake for others to sleep, because all of them count towards `scaling.min`.
+    pub(super) awake_min: u32,
+    /// `executor.sleep_max`.
+    pub(super) idle_max: Duration,
+    /// How long the oldest call has waited for a slot.
+    pub(super) waited_for: Duration,
 }
 
 /// The replacement for a pool whose instances are all unhealthy. It may exceed `scaling.max`, because they serve until it is ready.
@@ -148,6 +164,21 @@ impl IdlePolicy {
             (open > self.forecast, StopReason::CallUnlikely)
         };
         (is_due && open > self.kept).then_some(reason)
+    }
+}
+
+impl SleepPolicy {
+    /// Why an instance cannot sleep beside `awake` others; `None` if it can.
+    pub(super) fn stop_reason(&self, awake: u32, idle_for: Duration) -> Option<StopReason> {
+        if !self.is_enabled {
+            Some(StopReason::SleepTurnedOff)
+        } else if awake < self.awake_min {
+            Some(StopReason::SleepsBelowMin)
+        } else if self.waited_for >= WAKE_TIMEOUT {
+            Some(StopReason::CannotWake)
+        } else {
+            (idle_for >= self.idle_max).then_some(StopReason::SleptTooLong)
+        }
     }
 }
 

@@ -46,8 +46,7 @@ impl Scaler {
     /// Serves commands and peers. They come after the local pools, which thus have the first pick of start permits and memory.
     pub(super) fn finish_sweep(&mut self, inventory: &mut Inventory, turn: &mut Turn<'_>) {
         // The stops that the sweep began may already free enough for a waiting command.
-        let evictions = self.capacity.evictions_for_one_off(inventory, turn.now);
-        self.evict(inventory, evictions, None, turn);
+        self.free_capacity_for_node(inventory, turn);
         for key in turn.placement.keys_waiting_on_peers() {
             if let Some(other) = releases::evict_for_peer(inventory, key, turn.placement) {
                 inventory.stop_drained(other, turn);
@@ -55,7 +54,20 @@ impl Scaler {
         }
         self.help_peers(inventory, turn);
         // Only now has every pool had the chance to renew its claim.
-        self.capacity.finish_sweep();
+        self.capacity.finish_sweep(inventory);
+    }
+
+    /// Frees capacity for a waiting one-off instance, or else if adopted instances exceed the node's memory.
+    pub(super) fn free_capacity_for_node(
+        &mut self,
+        inventory: &mut Inventory,
+        turn: &mut Turn<'_>,
+    ) {
+        let mut evictions = self.capacity.evictions_for_one_off(inventory, turn.now);
+        if evictions.is_empty() {
+            evictions = self.capacity.evictions_for_excess(inventory);
+        }
+        self.evict(inventory, evictions, None, turn);
     }
 
     /// Starts instances for the calls of peers that are leaving or short of CPU.
@@ -152,11 +164,11 @@ impl Scaler {
             };
             return self.begin_starts(inventory, key, &pool, &wanted, &Plan::default(), turn);
         }
-        if pool.status().reclaimed > 0 {
+        if pool.status().shrunk > 0 {
             pool.grant_waiters();
             let status = pool.status();
             let slots_coming = coming.saturating_mul(pool.concurrency()) as usize;
-            if status.reclaimed > 0 && status.waiters > slots_coming {
+            if status.shrunk > 0 && status.waiters > slots_coming {
                 // There is not enough memory to thaw an instance, and a new one would need even more.
                 return self.free_capacity(inventory, key, turn);
             }

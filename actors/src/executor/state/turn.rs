@@ -49,7 +49,7 @@ pub(in crate::executor) enum Action {
     },
     /// Send health checks to instances of a record.
     CheckHealth(Arc<RegisteredFunction>, Vec<HealthCheck>),
-    /// Freeze or thaw an instance, or reclaim its memory.
+    /// Freeze or thaw an instance, put it to sleep, or reclaim its memory.
     Freezer { kind: Kind, task: FreezerTask },
     /// Delete the local state of a removed function. `keeps_logs` spares its logs and calls on disk.
     Forget { name: FunctionKey, keeps_logs: bool },

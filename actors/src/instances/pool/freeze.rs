@@ -3,12 +3,14 @@
 //! An instance is marked under the pool's lock before the provider freezes it, and stays marked until a thaw succeeds.
 //! Whoever takes a slot of a marked instance must thaw it. No payload can thus reach a frozen instance, even if a
 //! future is dropped.
+//!
+//! A sleeping instance is a frozen one that would otherwise have been stopped. It reserves only the memory that it uses.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use protocol::InstanceId;
-use providers::Launch;
+use providers::{Invoke, Launch};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +36,8 @@ pub(crate) enum FreezeState {
     Thawing,
     Frozen,
     Freezing,
+    /// Being frozen if necessary, and checked for sleep.
+    FallingAsleep,
     /// Frozen, and the kernel has reclaimed as much memory as it could, possibly none.
     Reclaimed,
     Reclaiming,
@@ -45,7 +49,18 @@ pub(super) struct Frozen {
     state: FreezeState,
     /// Whether a slot was taken since the instance was marked.
     is_claimed: bool,
+    sleep: Sleep,
     thaw: Arc<Thaw>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+enum Sleep {
+    #[default]
+    NotTried,
+    /// Set when the instance begins to fall asleep.
+    Asleep,
+    /// Includes the cause, as a clause about the instance.
+    Prevented(String),
 }
 
 /// One thaw, shared by all calls that take a slot before it ends.
@@ -56,22 +71,30 @@ pub(super) struct Thaw {
     result: OnceCell<Result<(), String>>,
 }
 
-/// A pending freeze or reclaim. Dropping it early leaves the instance in an unknown state, so the instance is stopped.
+/// A pending freeze, sleep or reclaim. Dropping it early leaves the instance in an unknown state, so the instance is stopped.
 #[derive(Debug)]
 pub(crate) struct Transition {
     pool: Arc<Pool>,
     id: InstanceId,
     thaw: Arc<Thaw>,
+    /// The instance's state before the transition.
+    from: FreezeState,
     has_ended: bool,
 }
 
 impl FreezeState {
     pub(crate) fn is_frozen(self) -> bool {
-        matches!(self, Self::Frozen | Self::Reclaimed | Self::Reclaiming)
+        matches!(
+            self,
+            Self::Frozen | Self::FallingAsleep | Self::Reclaimed | Self::Reclaiming
+        )
     }
 
     pub(crate) fn is_in_transition(self) -> bool {
-        matches!(self, Self::Freezing | Self::Reclaiming)
+        matches!(
+            self,
+            Self::Freezing | Self::FallingAsleep | Self::Reclaiming
+        )
     }
 }
 
@@ -106,28 +129,52 @@ impl Pool {
             .then(|| self.begin(instance, FreezeState::Reclaiming))
     }
 
-    /// Takes a slot of an idle instance that the executor should thaw: one whose caller left during the thaw, or any frozen one
-    /// unless they `may_stay_frozen`.
-    pub(crate) fn take_to_thaw(self: &Arc<Self>, may_stay_frozen: bool) -> Option<Checkout> {
+    /// Marks an instance for sleep; `None` if it has received a call, or is in another transition.
+    pub(crate) fn begin_sleep(self: &Arc<Self>, id: &InstanceId) -> Option<Transition> {
         let mut slots = self.slots.lock();
-        let index = slots.instances.iter_mut().position(|instance| {
-            let is_due = !may_stay_frozen || instance.freeze_state() == FreezeState::Thawing;
-            is_due && instance.is_idle() && instance.claim()
-        })?;
-        Some(self.take_at(&mut slots, index))
+        let instance = slots.find(id)?;
+        (instance.can_sleep() && !instance.freeze_state().is_in_transition())
+            .then(|| self.begin(instance, FreezeState::FallingAsleep))
+    }
+
+    /// Takes a slot of an idle instance that the executor should thaw: one whose caller left during the thaw, or any frozen one
+    /// that does not sleep, unless they `may_stay_frozen`. Also returns the reason for the scaling history.
+    pub(crate) fn take_to_thaw(
+        self: &Arc<Self>,
+        may_stay_frozen: bool,
+    ) -> Option<(Checkout, &'static str)> {
+        let mut slots = self.slots.lock();
+        let (index, reason) =
+            (slots.instances.iter_mut().enumerate()).find_map(|(index, instance)| {
+                let reason = match instance.freeze_state() {
+                    FreezeState::Thawing => "a call was cancelled during the thaw",
+                    FreezeState::FallingAsleep => return None,
+                    _ if may_stay_frozen || instance.is_asleep() => return None,
+                    _ => "scaling.freeze was turned off",
+                };
+                (instance.is_idle() && instance.claim()).then_some((index, reason))
+            })?;
+        Some((self.take_at(&mut slots, index), reason))
     }
 
     fn begin(self: &Arc<Self>, instance: &mut PooledInstance, state: FreezeState) -> Transition {
         let thaw = Arc::<Thaw>::default();
+        let from = instance.freeze_state();
+        let sleep = match (state, instance.frozen.take()) {
+            (FreezeState::FallingAsleep, _) => Sleep::Asleep,
+            (_, earlier) => earlier.map(|earlier| earlier.sleep).unwrap_or_default(),
+        };
         instance.frozen = Some(Frozen {
             state,
             is_claimed: false,
+            sleep,
             thaw: Arc::clone(&thaw),
         });
         Transition {
             pool: Arc::clone(self),
             id: instance.id.clone(),
             thaw,
+            from,
             has_ended: false,
         }
     }
@@ -144,12 +191,7 @@ impl Transition {
     pub(crate) async fn freeze(mut self, launch: &dyn Launch) {
         let pool = &self.pool;
         let id = &self.id;
-        let invoke = pool
-            .slots
-            .lock()
-            .find(id)
-            .map(|found| Arc::clone(&found.invoke));
-        if let Some(invoke) = invoke {
+        if let Some(invoke) = self.invoke() {
             invoke.close_idle_connections();
         }
         match timeout(TRANSITION_TIMEOUT, launch.freeze(id)).await {
@@ -171,6 +213,56 @@ impl Transition {
             Err(_) => return pool.record_failure(id, "freeze", "timed out"),
         }
         self.has_ended = true;
+    }
+
+    /// Freezes an instance that would be stopped for `reason`, and returns the memory that it does not use to the budget. If it
+    /// cannot sleep, it is stopped after all, unless it was frozen before. The executor then reclaims its memory or stops it.
+    pub(crate) async fn sleep(mut self, launch: &dyn Launch, reason: StopReason) {
+        let Some(invoke) = self.invoke() else {
+            return;
+        };
+        let pool = &self.pool;
+        let id = &self.id;
+        let was_running = self.from == FreezeState::Running;
+        let freeze_and_check = async {
+            if was_running && let Err(error) = launch.freeze(id).await {
+                pool.record_failure(id, "sleep", &error.to_string());
+                return Err("it could not be frozen".to_owned());
+            }
+            // Only now can the instance neither open a connection, nor return one by finishing a health check.
+            invoke.close_idle_connections();
+            launch.check_sleep(id, invoke.runtime_api()).await
+        };
+        let Ok(checked) = timeout(TRANSITION_TIMEOUT, freeze_and_check).await else {
+            return pool.record_failure(id, "sleep", "timed out");
+        };
+        self.has_ended = true;
+        let mut slots = pool.slots.lock();
+        let Some(instance) = slots.find(id) else {
+            return;
+        };
+        let Some(frozen) = instance.frozen.as_mut().filter(|frozen| !frozen.is_claimed) else {
+            return;
+        };
+        match checked {
+            Ok(bytes) => {
+                instance.reservation.shrink_to(bytes.div_ceil(MIB).max(1));
+                metrics::counter!("hearth_freezer_operations_total", "operation" => "sleep")
+                    .increment(1);
+                pool.history.record(Step::Sleep, Some(id), reason.as_str());
+            }
+            Err(why) => {
+                frozen.sleep = Sleep::Prevented(why);
+                if was_running {
+                    instance.drain(reason);
+                }
+            }
+        }
+    }
+
+    fn invoke(&self) -> Option<Arc<dyn Invoke>> {
+        let mut slots = self.pool.slots.lock();
+        slots.find(&self.id).map(|found| Arc::clone(&found.invoke))
     }
 
     /// Reclaims the instance's memory and returns it to the budget.
@@ -203,8 +295,10 @@ impl Drop for Transition {
         const UNKNOWN: StopReason = StopReason::FreezeUnfinished;
         if let Some(instance) = self.pool.slots.lock().find(&self.id) {
             if let Some(frozen) = &mut instance.frozen {
-                frozen.state = match frozen.state {
-                    FreezeState::Reclaiming => FreezeState::Reclaimed,
+                frozen.state = match (self.from, frozen.state) {
+                    (FreezeState::Reclaimed, _) | (_, FreezeState::Reclaiming) => {
+                        FreezeState::Reclaimed
+                    }
                     _ => FreezeState::Frozen,
                 };
             }
@@ -311,6 +405,31 @@ impl PooledInstance {
                 FreezeState::Thawing
             }
             Some(frozen) => frozen.state,
+        }
+    }
+
+    /// Whether the instance sleeps or is falling asleep, and no call has claimed it.
+    pub(super) fn is_asleep(&self) -> bool {
+        (self.frozen.as_ref())
+            .is_some_and(|frozen| frozen.sleep == Sleep::Asleep && !frozen.is_claimed)
+    }
+
+    /// Whether the instance is idle and worth keeping, and has not tried to sleep since its last call.
+    pub(super) fn can_sleep(&self) -> bool {
+        let is_untried = |frozen: &Frozen| frozen.sleep == Sleep::NotTried && !frozen.is_claimed;
+        self.is_idle()
+            && self.frozen.as_ref().is_none_or(is_untried)
+            && self.outdated().is_none()
+            && !self.health.is_failing()
+            && !self.probation.is_failing()
+            && !self.invoke.is_working()
+    }
+
+    /// Why the instance could not sleep, as a clause.
+    pub(super) fn sleep_obstacle(&self) -> Option<&str> {
+        match &self.frozen.as_ref()?.sleep {
+            Sleep::Prevented(why) => Some(why),
+            Sleep::NotTried | Sleep::Asleep => None,
         }
     }
 

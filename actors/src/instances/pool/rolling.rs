@@ -29,20 +29,26 @@ pub(super) struct Marks {
 }
 
 impl Pool {
-    /// Moves the pool to another key, because a secret has a new value.
+    /// Moves the pool to another key, because a secret has a new value. Sleeping instances stop without a replacement.
     pub(crate) fn move_to(&self, key: InstanceKey, now: Instant) {
         *self.key.lock() = key;
         // A pending request names the old key.
         self.clear_check_request();
         for instance in &mut self.slots.lock().instances {
             instance.marks.secret_changed_at.get_or_insert(now);
+            if instance.is_asleep() {
+                instance.drain(StopReason::SleepsWithOldSecret);
+            }
         }
     }
 
-    /// Marks all instances for a restart, or removes those marks.
+    /// Marks all instances for a restart, or removes those marks. Sleeping instances stop without a replacement.
     pub(crate) fn set_restart_marks(&self, is_requested: bool) {
         for instance in &mut self.slots.lock().instances {
             instance.marks.is_restart_requested = is_requested;
+            if is_requested && instance.is_asleep() {
+                instance.drain(StopReason::Restarted);
+            }
         }
     }
 

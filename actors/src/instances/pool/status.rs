@@ -17,7 +17,7 @@ use crate::outlier::CallStats;
 /// A snapshot of a pool's counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PoolStatus {
-    /// Slots free now.
+    /// Slots that are free now, or as soon as idle instances have made space to wake their instance.
     pub free_slots: u32,
     /// Slots in use.
     pub busy: u32,
@@ -25,8 +25,10 @@ pub struct PoolStatus {
     pub open: u32,
     /// Open instances that are frozen.
     pub frozen: u32,
-    /// Open instances whose memory was reclaimed.
-    pub reclaimed: u32,
+    /// The frozen instances that sleep.
+    pub sleeping: u32,
+    /// The frozen instances that must reserve memory again before they run.
+    pub shrunk: u32,
     /// Open instances that fail their health check.
     pub failing: u32,
     /// Open instances that have only responded with 5xx.
@@ -64,13 +66,23 @@ pub(crate) struct InstanceStatus {
     pub(crate) is_outdated: bool,
     pub(crate) idle_since: Instant,
     pub(crate) freeze: FreezeState,
-    /// The reserved memory, which is below the instance's limit if `is_reclaimed`.
+    /// The reserved memory, which is below the instance's limit if `is_shrunk`.
     pub(crate) memory_mb: u64,
-    pub(crate) is_reclaimed: bool,
+    pub(crate) is_shrunk: bool,
+    pub(crate) is_asleep: bool,
+    /// Whether the instance could sleep, if its function allows that.
+    pub(crate) can_sleep: bool,
+    /// Why its last attempt to sleep failed.
+    pub(crate) sleep_obstacle: Option<String>,
     pub(crate) stop_reason: Option<StopReason>,
 }
 
 impl PoolStatus {
+    /// Open instances that do not sleep.
+    pub fn awake(&self) -> u32 {
+        self.open - self.sleeping
+    }
+
     /// Calls that run or wait.
     pub fn calls(&self) -> u32 {
         let waiters = u32::try_from(self.waiters).unwrap_or(u32::MAX);
@@ -102,8 +114,9 @@ impl Pool {
                 status.unproven += u32::from(instance.probation.is_failing());
                 status.throttled += u32::from(instance.probation.paused_until().is_some());
                 status.frozen += u32::from(instance.freeze_state().is_frozen());
-                status.reclaimed += u32::from(instance.reservation.is_shrunk());
-                if instance.reservation.can_restore() {
+                status.sleeping += u32::from(instance.is_asleep());
+                status.shrunk += u32::from(instance.reservation.is_shrunk());
+                if instance.reservation.can_restore_after_evictions() {
                     status.free_slots += instance.free(self.concurrency, now);
                 }
             }
@@ -126,7 +139,10 @@ impl Pool {
             idle_since: instance.idle_since,
             freeze: instance.freeze_state(),
             memory_mb: instance.reservation.memory_mb(),
-            is_reclaimed: instance.reservation.is_shrunk(),
+            is_shrunk: instance.reservation.is_shrunk(),
+            is_asleep: instance.is_asleep(),
+            can_sleep: instance.can_sleep(),
+            sleep_obstacle: instance.sleep_obstacle().map(str::to_owned),
             stop_reason: instance.stop_reason,
         };
         self.slots
@@ -184,12 +200,12 @@ impl Pool {
         &self.history
     }
 
-    /// Counts the open instances that calls have needed at the same time in the last ten minutes.
+    /// Counts the awake instances that calls have needed at the same time in the last ten minutes.
     pub(crate) fn recently_needed(&self) -> u32 {
-        let open = self.status().open;
+        let awake = self.status().awake();
         let slots = self.slots.lock();
         let since_sweep = slots.needed.div_ceil(self.concurrency);
-        slots.recent_peak.max(since_sweep).min(open)
+        slots.recent_peak.max(since_sweep).min(awake)
     }
 
     pub(crate) fn set_recent_peak(&self, instances: u32) {

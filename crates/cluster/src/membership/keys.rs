@@ -108,6 +108,9 @@ struct LoadValue {
     instances_max: u32,
     memory_used_mb: u64,
     memory_max_mb: u64,
+    /// The number of sleeping instances and their MiB, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sleeping: Option<(u32, u64)>,
     /// Total CPU, requested CPU, pressure and saturation. A tuple keeps this frequently sent value small.
     cpu: (u32, u32, u8, bool),
 }
@@ -169,6 +172,8 @@ pub(super) fn write(
                 instances_max: state.load.instances_max,
                 memory_used_mb: state.load.memory_used_mb,
                 memory_max_mb: state.load.memory_max_mb,
+                sleeping: (state.load.sleeping > 0)
+                    .then_some((state.load.sleeping, state.load.sleeping_mb)),
                 cpu: (
                     state.processors.total_millis,
                     state.processors.asked_millis,
@@ -281,6 +286,7 @@ pub(super) fn read<'a>(
     let status = status.unwrap_or_default();
     let load = load.unwrap_or_default();
     let (total_millis, asked_millis, pressure_percent, is_saturated) = load.cpu;
+    let (sleeping, sleeping_mb) = load.sleeping.unwrap_or_default();
     let state = LocalState {
         name: about.name,
         version: about.version,
@@ -314,6 +320,8 @@ pub(super) fn read<'a>(
             instances_max: load.instances_max,
             memory_used_mb: load.memory_used_mb,
             memory_max_mb: load.memory_max_mb,
+            sleeping,
+            sleeping_mb,
         },
         hints,
         images,

@@ -5,7 +5,7 @@ pub(super) const LISTENERS: &[&str] = &["functions", "events", "config", "http",
 pub(super) const CLIENT_LISTENERS: &[&str] = &["functions", "events", "config"];
 /// Status codes that alerts use. Other series appear with their first response.
 pub(super) const STATUSES: &[&str] = &["200", "429", "500", "502", "503", "504"];
-pub(super) const FREEZER_OPERATIONS: &[&str] = &["freeze", "thaw", "reclaim"];
+pub(super) const FREEZER_OPERATIONS: &[&str] = &["freeze", "sleep", "thaw", "reclaim"];
 pub(super) const DROPPED: &[&str] = &[
     "short",
     "version",

@@ -179,16 +179,26 @@ pub const METERS: &[Meter] = &[
         &[],
         "instances that died, or were removed by something other than the node",
     ),
-    gauge("hearth_instances_frozen", &[], "frozen instances"),
+    gauge(
+        "hearth_instances_frozen",
+        &[],
+        "frozen instances, including sleeping ones",
+    ),
+    gauge("hearth_instances_sleeping", &[], "sleeping instances"),
+    gauge(
+        "hearth_instances_sleeping_bytes",
+        &[],
+        "memory that sleeping instances reserve",
+    ),
     counter(
         "hearth_freezer_operations_total",
         &[("operation", FREEZER_OPERATIONS)],
-        "operations that froze an instance, thawed it, or reclaimed its memory",
+        "operations that froze an instance, put it to sleep, thawed it, or reclaimed its memory",
     ),
     counter(
         "hearth_freezer_failures_total",
         &[("operation", FREEZER_OPERATIONS)],
-        "freeze, thaw and reclaim operations that failed or timed out",
+        "freeze, sleep, thaw and reclaim operations that failed or timed out",
     ),
     counter(
         "hearth_build_steps_total",

@@ -12,11 +12,11 @@ use crate::executor::state::backoff::StartBackoff;
 use crate::executor::state::demand::{MemoryUse, PoolDemand};
 use crate::executor::state::rolling::Rolling;
 use crate::executor::state::rollout::{self, PoolView};
-use crate::executor::state::scale::{self, Causes, IdlePolicy, Queue, ScaleUp};
+use crate::executor::state::scale::{self, Causes, IdlePolicy, Queue, ScaleUp, SleepPolicy};
 use crate::executor::state::spread::Spread;
 use crate::executor::state::standby::Standby;
 use crate::executor::state::timers::{ReleaseTimers, StopFirstTimers};
-use crate::executor::state::{Action, InstancePlacement, StartId, Turn};
+use crate::executor::state::{Action, FreezerTask, InstancePlacement, StartId, Turn};
 use crate::instances::budget::Reservation;
 use crate::instances::history::Step;
 use crate::instances::restart::RestartRequest;
@@ -222,7 +222,7 @@ impl PoolEntry {
         self.standby().map_or(0, Standby::count)
     }
 
-    /// Counts the open instances that recent calls or `scaling.min` have needed, or else the start that calls wait for.
+    /// Counts the awake instances that recent calls or `scaling.min` have needed, or else the start that calls wait for.
     pub(crate) fn instances_in_use(&self) -> u32 {
         let Some(pool) = self.pool() else {
             return 0;
@@ -232,7 +232,7 @@ impl PoolEntry {
             .max(status.working)
             .max(self.function().scaling().min);
         let is_awaited = status.starting > 0 && self.has_waiters();
-        status.open.min(needed.max(1)).max(is_awaited.into())
+        status.awake().min(needed.max(1)).max(is_awaited.into())
     }
 
     /// Whether the pool has only one instance on this node, and calls keep arriving for it.
@@ -486,8 +486,14 @@ impl PoolEntry {
         }
     }
 
-    /// Drains the idle instances that the pool no longer needs.
-    pub(crate) fn drain_idle(&mut self, role: Role, adopting: u32, turn: &Turn<'_>) {
+    /// Drains the idle instances that the pool no longer needs, or puts them to sleep for at most `sleep_max`.
+    pub(crate) fn drain_idle(
+        &mut self,
+        role: Role,
+        adopting: u32,
+        sleep_max: Duration,
+        turn: &mut Turn<'_>,
+    ) {
         let Turn { now, placement, .. } = *turn;
         let is_awaited = self.release.poll_awaited(role, now);
         let Some(pool) = self.pool() else {
@@ -508,22 +514,52 @@ impl PoolEntry {
             forecast: self.demand.instances().unwrap_or(0),
             is_superseded: role == Role::Superseded,
         };
+        let sleep = SleepPolicy {
+            is_enabled: scaling.sleep,
+            awake_min: if scaling.min > 0 { kept.max(1) } else { 0 },
+            idle_max: sleep_max,
+            waited_for: (pool.waited_since()).map_or(Duration::ZERO, |since| now - since),
+        };
         let mut instances = pool.instances();
         instances.retain(|instance| instance.is_open);
-        // Outdated instances stop first, then reclaimed ones, then frozen ones, then the youngest.
+        // Outdated instances stop first, then sleeping ones, then reclaimed ones, then frozen ones, then the youngest.
         instances.sort_by_key(|instance| {
             (
                 instance.is_outdated,
+                instance.is_asleep,
                 instance.freeze.is_frozen(),
-                instance.is_reclaimed,
+                instance.is_shrunk,
             )
         });
         let mut open = u32::try_from(instances.len()).unwrap_or(u32::MAX);
+        let mut awake: u32 = (instances.iter())
+            .map(|instance| u32::from(!instance.is_asleep))
+            .sum();
         for instance in instances.iter().rev().filter(|instance| instance.busy == 0) {
-            if let Some(reason) = policy.stop_reason(open, now.duration_since(instance.idle_since))
-                && pool.drain_if_idle(&instance.id, reason)
+            let idle_for = now.duration_since(instance.idle_since);
+            let reason = if instance.is_asleep {
+                (policy.stop_reason(open, idle_for))
+                    .filter(|reason| *reason != StopReason::CallUnlikely)
+                    .or_else(|| sleep.stop_reason(awake, idle_for))
+            } else {
+                policy.stop_reason(awake, idle_for)
+            };
+            let Some(reason) = reason else {
+                continue;
+            };
+            if reason == StopReason::CallUnlikely
+                && instance.can_sleep
+                && sleep.stop_reason(awake - 1, idle_for).is_none()
             {
+                let kind = self.provider();
+                let task =
+                    (pool.begin_sleep(&instance.id)).map(|begun| FreezerTask::Sleep(begun, reason));
+                turn.actions
+                    .extend(task.map(|task| Action::Freezer { kind, task }));
+                awake -= 1;
+            } else if pool.drain_if_idle(&instance.id, reason) {
                 open -= 1;
+                awake -= u32::from(!instance.is_asleep);
             }
         }
     }
@@ -547,9 +583,16 @@ impl PoolEntry {
             .filter(|instance| !instance.freeze.is_in_transition())
         {
             if let Some(reservation) = pool.remove(&instance.id) {
-                let reason = instance.stop_reason.unwrap_or(usual_reason);
+                let mut reason = instance
+                    .stop_reason
+                    .unwrap_or(usual_reason)
+                    .as_str()
+                    .to_owned();
+                reason.extend(
+                    (instance.sleep_obstacle).map(|why| format!("; it cannot sleep because {why}")),
+                );
                 pool.history()
-                    .record(Step::Stop, Some(&instance.id), reason.as_str());
+                    .record(Step::Stop, Some(&instance.id), reason);
                 removed.push((instance.id, reservation));
             }
         }

@@ -42,6 +42,8 @@ fn state() -> LocalState {
             instances_max: 64,
             memory_used_mb: 256,
             memory_max_mb: 4096,
+            sleeping: 1,
+            sleeping_mb: 50,
         },
         hints: vec![CapacityHint::new(key(1), 5, 2)],
         images: vec!["sha256:aa".into(), "sha256:bb".into()],

@@ -18,6 +18,7 @@ const TONES = Object.entries({
   info: [
     'live',
     'frozen',
+    'sleeping',
     'queued',
     'started',
     'running',

@@ -60,13 +60,16 @@ export function functionState(activity, copies) {
   if (activity.rates.callsPerSecond > 0) return 'active';
   const placements = Object.values(activity.nodes);
   if (placements.some(({ warm }) => warm > 0)) return 'warm';
-  return placements.some(({ frozen }) => frozen > 0) ? 'frozen' : 'idle';
+  if (placements.some(({ frozen, sleeping = 0 }) => frozen > sleeping)) return 'frozen';
+  return all > 0 ? 'sleeping' : 'idle';
 }
 
 /** @param {Api['Placement']} placement */
-export const describeInstances = ({ warm, frozen, unhealthy }) =>
-  [warm && `${warm} warm`, frozen && `${frozen} frozen`].filter(Boolean).join(', ') +
-  (unhealthy ? ` (${unhealthy} unhealthy)` : '');
+export const describeInstances = ({ warm, frozen, sleeping = 0, unhealthy }) =>
+  Object.entries({ warm, frozen: frozen - sleeping, sleeping })
+    .filter(([, count]) => count > 0)
+    .map(([state, count]) => `${count} ${state}`)
+    .join(', ') + (unhealthy ? ` (${unhealthy} unhealthy)` : '');
 
 /**
  * What a function runs: its image, command or address.

@@ -53,6 +53,7 @@ impl Monitor {
                 .or_default();
             placement.warm += status.open - status.frozen;
             placement.frozen += status.frozen;
+            placement.sleeping += status.sleeping;
             placement.unhealthy += status.failing;
             placement.free_slots += status.free_slots;
         }

@@ -13,7 +13,8 @@ import { usageColumns, useLimits } from '../functions/usage.js';
 /** @type {Column<Api['Placement'] & { node: string }>[]} */
 const PLACEMENT_COLUMNS = [
   { title: 'Warm', kind: 'number', cell: (row) => row.warm },
-  { title: 'Frozen', kind: 'number', cell: (row) => row.frozen },
+  { title: 'Frozen', kind: 'number', cell: (row) => row.frozen - (row.sleeping ?? 0) },
+  { title: 'Sleeping', kind: 'number', cell: (row) => row.sleeping ?? 0 },
   { title: 'Unhealthy', kind: 'number', cell: (row) => row.unhealthy ?? 0 },
   { title: 'Free slots', kind: 'number', cell: (row) => row.freeSlots },
   { title: 'Calls/s', kind: 'number', cell: (row) => formatRate(row.runsPerSecond) },

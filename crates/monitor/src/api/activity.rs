@@ -118,6 +118,9 @@ pub struct Placement {
     pub warm: u32,
     /// Frozen instances.
     pub frozen: u32,
+    /// The frozen instances that sleep.
+    #[serde(default)]
+    pub sleeping: u32,
     /// Instances, warm or frozen, that fail their health check.
     #[serde(default)]
     pub unhealthy: u32,

@@ -7,4 +7,5 @@ case $1 in -*) set -- redis-server "$@" ;; esac
 set -- "$@" --protected-mode no
 [ "$(id -u)" -eq 0 ] || exec "$@"
 find . ! -user redis -exec chown redis {} +
-exec /usr/bin/setpriv --reuid redis --regid redis --clear-groups "$@"
+# Since Redis 8, the image also empties its bounding set, which needs SETPCAP.
+exec /usr/bin/setpriv --reuid redis --regid redis --clear-groups --bounding-set=-all "$@"

@@ -2,6 +2,7 @@
 
 use bytesize::ByteSize;
 use ipnet::Ipv4Net;
+use protocol::Function;
 use serde::{Deserialize, Serialize};
 
 use super::Error;
@@ -34,7 +35,7 @@ section! {
         /// Registries that the native runtime calls without TLS, such as `["registry.internal:5000"]`. Registries on loopback need no entry.
         pub insecure_registries: Vec<String> = Vec::new(),
         /// Linux capabilities that members may put into `sandbox.capabilities`, with `auth.mode = "required"`. Only admins grant others. `ALL` lets members grant any, which makes them root on the machine.
-        pub member_capabilities: Vec<String> = HARMLESS_CAPABILITIES.map(str::to_owned).into(),
+        pub member_capabilities: Vec<String> = harmless_capabilities(),
         /// Whether members' new containers are rejected while this node cannot set the rules of `docker.firewall`, with
         /// `auth.mode = "required"`. `false` accepts that they can reach the store and every service on the machine.
         pub require_firewall: bool = true,
@@ -44,17 +45,12 @@ section! {
     }
 }
 
-/// The capabilities that a server such as nginx needs to prepare its files, change its user and signal its workers.
-/// They affect only the container's own files and processes.
-const HARMLESS_CAPABILITIES: [&str; 7] = [
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "FOWNER",
-    "KILL",
-    "NET_BIND_SERVICE",
-    "SETGID",
-    "SETUID",
-];
+/// `NET_BIND_SERVICE` concerns only the ports of the container's own network.
+fn harmless_capabilities() -> Vec<String> {
+    let names = Function::SERVER_CAPABILITIES.into_iter();
+    let names = names.chain(["NET_BIND_SERVICE"]);
+    names.map(str::to_owned).collect()
+}
 
 /// What runs containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,7 +22,7 @@ section! {
         pub call_timeout: Duration = Duration::from_secs(20),
         /// Maximum concurrent requests to the engine. As many image transfers can run besides.
         pub calls_max: usize = 16,
-        /// Time limit for pulling an image.
+        /// How long a pull may go without receiving data. Also the time limit for importing or exporting an image.
         #[serde(with = "super::duration_text")]
         pub pull_timeout: Duration = Duration::from_mins(5),
         /// Time limit for resolving a tag at a registry.
@@ -41,8 +41,8 @@ section! {
         pub firewall_interval: Duration = Duration::from_secs(10),
         /// TCP ports of this machine that function containers may reach despite the firewall, such as `[5432]`.
         pub host_ports: Vec<String> = Vec::new(),
-        /// Maximum processes and threads per instance.
-        pub pids_max: i64 = 256,
+        /// Maximum processes and threads per instance, unless its function sets `limits.threads`.
+        pub pids_max: i64 = 1024,
         /// Maximum disk space for images that this node pulled. Above this limit, unused images are removed.
         #[serde(with = "size")]
         pub image_disk_max: ByteSize = ByteSize::gib(20),

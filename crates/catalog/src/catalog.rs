@@ -114,9 +114,11 @@ impl Catalog {
         &self.registry
     }
 
-    /// What members may store.
-    pub fn access(&self) -> &AccessRules {
-        &self.access
+    /// Whether servers and workers may get a capability by default.
+    pub fn allows_default_capability(&self, name: &str) -> bool {
+        // Version 0.2 would treat the function as privileged, and reject its members' changes and commands.
+        let is_new = matches!(name, "SETFCAP" | "SETPCAP" | "SYS_CHROOT");
+        self.access.is_member_capability(name) && !(is_new && self.cluster.has_v0_2_peer())
     }
 
     /// Encrypts and stores secrets, and finds the functions that use them.

@@ -347,8 +347,7 @@ impl Releases {
             let record = &mut function.record;
             record.apply_defaults(previous);
             if RoutedWorkload::of(record, !function.domains.is_empty()).gets_server_defaults() {
-                let access = self.catalog.access();
-                record.fill_server_defaults(|name| access.is_member_capability(name));
+                record.fill_server_defaults(|name| self.catalog.allows_default_capability(name));
             }
             if previous.is_some_and(Function::disables_user_namespace)
                 && let Some(capability) = record.ineffective_capability()

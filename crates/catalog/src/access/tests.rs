@@ -169,6 +169,8 @@ async fn members_grant_only_harmless_capabilities() {
     let Scene { admin, member, .. } = &Scene::start(|_| {});
     let nginx = ["CHOWN", "CAP_SETUID", "SETGID", "NET_BIND_SERVICE", "KILL"];
     member.create(with_capabilities("f", &nginx)).await.unwrap();
+    let server = with_capabilities("server", &Function::SERVER_CAPABILITIES);
+    member.create(server).await.unwrap();
     for name in ["SYS_ADMIN", "CAP_SYS_ADMIN", "ALL", "NET_RAW", "MKNOD"] {
         let function = |id| with_capabilities(id, &["CHOWN", name]);
         check_refused(member.create(function(name)).await, name);

@@ -92,6 +92,21 @@ async fn function_that_gets_its_domain_later_has_the_defaults_of_a_server() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn newer_default_capabilities_wait_until_all_nodes_are_upgraded() {
+    let images = Arc::new(Images::default());
+    let shop = Shop::with_images(Arc::clone(&images));
+    let function = json!({"type": "container", "provider": {"image": "web:1"}});
+    let server = json!({"function": function, "domains": ["shop.localhost"]});
+    for (has_v0_2_peer, expected) in [(true, 6), (false, Function::SERVER_CAPABILITIES.len())] {
+        images.has_v0_2_peer.store(has_v0_2_peer, Ordering::SeqCst);
+        apply(&shop, &server).await;
+        let record = shop.node.catalog.read::<Function>("default", "job").await;
+        let capabilities = record.unwrap().unwrap().sandbox().capabilities;
+        assert_eq!(capabilities.len(), expected, "{capabilities:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_new_server_without_a_minimum_gets_the_note_about_scaling() {
     for (scaling, expected) in [
         (json!({}), 1),

@@ -325,16 +325,29 @@ impl Cluster<'_> {
         if !self.is_full() {
             return None;
         }
-        // A node keeps its last instance: it may be the only one that some node can reach.
-        let share = self.quotas[0].max(self.min_shares[0]).max(1);
-        let above_share = here.instances.saturating_sub(share);
+        let above_share = self.above(0, self.quotas[0]);
         if self.excess > 0 {
-            let reason = StopReason::ClusterAboveMax;
-            return Some((above_share.min(self.excess), reason));
+            let count = above_share.max(self.must_go_below_share().into());
+            return Some((count.min(self.excess), StopReason::ClusterAboveMax));
         }
         let reason = StopReason::CpuShortage;
         let count_max = above_share.min(here.instances / 2);
         (here.is_saturated && here.busy > 0).then(|| (self.movable(count_max), reason))
+    }
+
+    /// Counts a node's instances above a share of `scaling.max`. A node keeps its share of `scaling.min`, and its last
+    /// instance, which may be the only one that some node can reach.
+    fn above(&self, at: usize, share: u32) -> u32 {
+        let kept = share.max(self.min_shares[at]).max(1);
+        self.sites[at].instances.saturating_sub(kept)
+    }
+
+    /// Whether this node must stop an instance within its share, because nodes without a share keep their last ones.
+    fn must_go_below_share(&self) -> bool {
+        let largest = (self.staying()).max_by_key(|(at, site)| (self.above(*at, 0), site.rank));
+        self.above(0, 0) > 0
+            && largest.is_some_and(|(at, _)| at == 0)
+            && (self.staying()).all(|(at, _)| self.above(at, self.quotas[at]) == 0)
     }
 
     /// How many instances can move to other nodes without leaving them with more per CPU than this one.

@@ -227,6 +227,18 @@ fn instances_beyond_max_stop_except_the_last_of_a_node() {
     assert_eq!([0, 1, 2].map(surplus), [2, 0, 0]);
 }
 
+#[test]
+fn last_instance_of_a_node_without_a_share_counts_towards_max() {
+    let needs = Needs { max: 3, ..NEEDS };
+    let sites = with_instances(2.0, &[2, 1, 1]);
+    assert_eq!(
+        [0, 1, 2].map(|at| plan_of(at, &sites, &needs).quota),
+        [2, 1, 0]
+    );
+    assert_eq!(settle(sites.clone(), needs, no_calls), [1, 1, 1]);
+    assert_eq!(settle(sites, needs, overload), [1, 1, 1]);
+}
+
 proptest! {
     #[test]
     fn nodes_settle_within_max(instances in prop::collection::vec(0..4u32, 1..6), min in 0..8u32, more in 0..4u32, is_loaded: bool) {

@@ -93,6 +93,13 @@ pub trait Disks: Send + Sync + fmt::Debug + 'static {
     /// Fails if a disk is missing, or the node lacks the disk space for a copy.
     async fn snapshot(&self, disks: &[DiskId]) -> Result<DiskSnapshot, Error>;
 
+    /// Returns a number that stays the same only while the disk's files are unchanged, without reading or pausing them.
+    /// Returns `None` if this node cannot tell, for example just after a write. Only numbers from the same run of the node
+    /// are comparable, because a crash of the machine can keep a write and lose its timestamp.
+    async fn fingerprint(&self, _disk: &DiskId) -> Option<u64> {
+        None
+    }
+
     /// Copies a disk while containers write to it. Returns a stream for [`Self::import`], or `None` if this node cannot
     /// detect changes, or lacks the disk space for that.
     ///

@@ -11,6 +11,7 @@ use protocol::time::duration_ms;
 use protocol::{Space, Volume, VolumeName};
 use support::clock::now_ms;
 
+use crate::capture::Content;
 use crate::operations::Operation;
 use crate::prune::prune;
 use crate::reachability::while_reachable;
@@ -234,21 +235,36 @@ impl GroupBackup<'_> {
             ..
         } = *self;
         operation.step("taking a snapshot", 0);
-        let ids: Vec<_> = group.iter().map(|volume| volume.disk.clone()).collect();
-        let mut snapshot = volumes.disks()?.snapshot(&ids).await?;
+        let capture = volumes
+            .saved_disks
+            .capture(&*volumes.disks()?, targets)
+            .await?;
         let taken_at = now_ms();
-        let pause_ms = duration_ms(snapshot.pause);
+        let pause_ms = duration_ms(capture.pause);
         let disks = volumes.local_disks().await?;
         let mut markers = Vec::new();
-        for (target, restic) in targets.iter().zip(restics) {
+        for ((target, restic), (content, fingerprint)) in
+            targets.iter().zip(restics).zip(capture.contents)
+        {
             let volume = target.volume;
             operation.step(
                 format!("saving {}", volume.name),
                 disk_of(&disks, volume).map_or(0, |disk| disk.used_bytes),
             );
-            let archive = operation.count(snapshot.archives.remove(0));
-            let saved = restic.save(archive, volumes.node_name()).await;
-            let (snapshot, bytes) = target.retire_if_damaged(saved).await?;
+            let (snapshot, bytes) = match content {
+                Content::Unchanged(last) => (last.snapshot, last.bytes),
+                Content::Archive(archive) => {
+                    let saved = restic
+                        .save(operation.count(archive), volumes.node_name())
+                        .await;
+                    target.retire_if_damaged(saved).await?
+                }
+            };
+            if let Some(fingerprint) = fingerprint {
+                volumes
+                    .saved_disks
+                    .record(&volume.disk, (fingerprint, &snapshot), &disks);
+            }
             markers.push(Marker {
                 backup: VolumeBackup {
                     number,

@@ -3,7 +3,7 @@
 //! A *volume* is a record in the config store, and a *disk* is one copy of its data on one node. This crate knows
 //! nothing about HTTP, or about how [`providers::Disks`] stores a disk. Start with [`Volumes`] in `service.rs`.
 //!
-//! - `backup.rs` streams a snapshot to restic when `schedule.rs` says that a backup is due.
+//! - `backup.rs` streams a snapshot to restic when `schedule.rs` says that a backup is due. `capture.rs` skips unchanged volumes.
 //! - `target.rs` checks a repository after each backup and retires it if it is damaged, and `prune.rs` removes old backups.
 //! - `restore.rs` and `relocate.rs` import a new disk, and `switch.rs` points the record at it.
 //! - `reconcile.rs` registers disks that are missing from the store, and deletes those with a tombstone.
@@ -23,6 +23,7 @@
 
 mod api;
 mod backup;
+mod capture;
 mod delete;
 mod drill;
 mod error;

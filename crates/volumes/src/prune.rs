@@ -137,7 +137,9 @@ async fn remove(
     if present.is_empty() {
         return Ok(());
     }
-    let has_others = listing.snapshot_count() > present.len();
+    // The backups of an unchanged volume share a snapshot.
+    let kept_snapshots = BTreeSet::from_iter(present.iter().map(|id| &id.1)).len();
+    let has_others = listing.snapshot_count() > kept_snapshots;
     target
         .update(|state| {
             // A backup that has disappeared since the audit stays listed, so that the next one reports it.

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::Error;
+use crate::capture::SavedDisks;
 use crate::operations::Operations;
 use crate::password::PasswordFiles;
 use crate::transfer::Transfers;
@@ -27,6 +28,7 @@ pub struct Volumes {
     pub(crate) operations: Operations,
     pub(crate) transfers: Transfers,
     pub(crate) password_files: PasswordFiles,
+    pub(crate) saved_disks: SavedDisks,
     /// Allows one manual backup at a time in addition to the scheduled one, because each may need disk space for a
     /// copy.
     pub(crate) manual_backups: Semaphore,
@@ -63,6 +65,7 @@ impl Volumes {
             args,
             operations: Operations::default(),
             transfers: Transfers::default(),
+            saved_disks: SavedDisks::default(),
             manual_backups: Semaphore::new(1),
             reconciling: Semaphore::new(1),
             idle_available_bytes: Mutex::default(),

@@ -3,11 +3,12 @@
 use backups::Location;
 use config::settings::Secret;
 use protocol::Volume;
+use protocol::api::{BackupIntegrity, VolumeBackup};
 use store::Store;
 use support::clock::now_ms;
 
 use crate::Error;
-use crate::inventory::Loss;
+use crate::inventory::{BackupId, Loss};
 use crate::records::BackupState;
 use crate::repository::{Damage, Repository};
 use crate::restic::Restic;
@@ -101,6 +102,15 @@ impl<'a> Target<'a> {
         })
         .await?;
         Ok(newest_lost.unwrap_or(0))
+    }
+
+    /// Returns the volume's last backup, if it passed its check and is still in this repository.
+    pub(crate) async fn last_if_verified(&self) -> Result<Option<VolumeBackup>, Error> {
+        let last = BackupState::read(self.store, self.volume).await?.last;
+        let listing = self.repository.list().await?;
+        Ok(last.filter(|last| {
+            last.integrity == BackupIntegrity::Verified && listing.contains(&BackupId::from(last))
+        }))
     }
 
     pub(crate) async fn open(&self, password: &Secret) -> Result<Restic, Error> {

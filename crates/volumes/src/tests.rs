@@ -10,5 +10,6 @@ mod runtime;
 mod sharing;
 mod store;
 mod switch;
+mod unchanged;
 mod unheard;
 mod verify;

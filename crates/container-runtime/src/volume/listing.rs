@@ -2,11 +2,13 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, fstatfs};
 use rustix::fs::{FileType, SeekFrom, seek};
 use rustix::io::Errno;
 
@@ -39,6 +41,11 @@ pub(super) type Check<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
 
 /// The memory of a listing: enough for about five million files.
 const BYTES_MAX: usize = 1 << 30;
+/// A more recent `ctime` is not trusted: a write may finish after setting it, and a second write may get the same
+/// timestamp.
+const SETTLE_SECONDS: i64 = 2;
+/// The file systems that are known to change `ctime` at every write to a clean page. The last is XFS.
+const TRUSTED: [FsType; 3] = [EXT4_SUPER_MAGIC, BTRFS_SUPER_MAGIC, FsType(0x5846_5342)];
 
 impl Listing {
     /// Lists a tree. If it `is_changing`, this leaves out what cannot be read.
@@ -79,6 +86,18 @@ impl Listing {
             pending[first..].sort_unstable_by(|a, b| b.name.cmp(&a.name));
         }
         Ok(listing)
+    }
+
+    /// Hashes the identity and `ctime` of all entries. Returns `None` unless all are older than that second.
+    fn hash(&self, trusted_before: i64) -> Option<u64> {
+        let mut hasher = DefaultHasher::new();
+        for entry in &self.0 {
+            if entry.ctime.0 >= trusted_before {
+                return None;
+            }
+            (&entry.name, entry.inode, entry.size, entry.ctime).hash(&mut hasher);
+        }
+        Some(hasher.finish())
     }
 
     /// The relative path of an entry; `.` for the root.
@@ -131,6 +150,26 @@ impl Tree {
         }
         self.sync()
     }
+
+    /// Returns a number that differs after any later change of the tree, without reading the content of files. Returns
+    /// `None` if a change could go unnoticed. The number is only comparable within this process.
+    pub fn fingerprint(&self, check: Check<'_>) -> io::Result<Option<u64>> {
+        let trusted_before = self.ctime_trusted_before()?;
+        let hash = Listing::read(self, false, check)?.hash(trusted_before);
+        if hash.is_some() {
+            // A write through a mapping changes `ctime` only if its page was clean.
+            self.sync()?;
+        }
+        Ok(hash)
+    }
+
+    /// The second before which a `ctime` that is read from now on proves that the file has not changed since.
+    pub(super) fn ctime_trusted_before(&self) -> io::Result<i64> {
+        if !TRUSTED.contains(&fstatfs(&self.0)?.filesystem_type()) {
+            return Ok(i64::MIN);
+        }
+        Ok((support::clock::local_ms() / 1000).cast_signed() - SETTLE_SECONDS)
+    }
 }
 
 /// Sets the owner and then the mode, since a change of the owner clears the set-ID bits.
@@ -161,4 +200,58 @@ pub(super) fn data_ranges(file: &File, size: u64) -> io::Result<Vec<Range<u64>>>
         ranges.push(start..end);
     }
     Ok(ranges)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    /// Waits for the next tick of the file system's clock.
+    fn wait_for_new_timestamp() {
+        let created_at = || {
+            let metadata = tempfile::tempfile().unwrap().metadata().unwrap();
+            (metadata.ctime(), metadata.ctime_nsec())
+        };
+        let before = created_at();
+        while created_at() == before {
+            std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn fingerprint_changes_with_any_file_but_not_with_a_read() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("a")).unwrap();
+        let file = dir.path().join("a/file");
+        fs::write(&file, "one").unwrap();
+        let tree = Tree::open(dir.path()).unwrap();
+        let hash = |before| {
+            Listing::read(&tree, false, &|| Ok(()))
+                .unwrap()
+                .hash(before)
+        };
+        let overwrite_keeping_mtime = || {
+            let mut file = File::options().write(true).open(&file)?;
+            let modified = file.metadata()?.modified()?;
+            file.write_all(b"two")?;
+            file.set_modified(modified)
+        };
+        let changes: [&dyn Fn() -> io::Result<()>; 4] = [
+            &overwrite_keeping_mtime,
+            &|| fs::set_permissions(&file, Permissions::from_mode(0o400)),
+            &|| fs::hard_link(&file, dir.path().join("link")),
+            &|| fs::remove_file(&file),
+        ];
+        for (index, change) in changes.into_iter().enumerate() {
+            let before = hash(i64::MAX).unwrap();
+            wait_for_new_timestamp();
+            fs::read(&file).unwrap();
+            assert_eq!(hash(i64::MAX), Some(before));
+            change().unwrap();
+            assert_ne!(hash(i64::MAX), Some(before), "change {index}");
+        }
+        assert_eq!(hash(dir.path().metadata().unwrap().ctime()), None);
+    }
 }

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, fstatfs};
 use parking_lot::Mutex;
 
 use super::archive::{Content, pieces, write_listed};
@@ -45,17 +44,12 @@ struct Job {
     is_new: bool,
 }
 
-/// A more recent `ctime` is not trusted: a write may finish after setting it, and a second write may get the same
-/// timestamp.
-const SETTLE_SECONDS: i64 = 2;
 const JOB_BYTES: usize = 16 << 20;
 /// Sized so that two buffers fit in the CPU cache.
 const READ_BYTES: usize = 128 << 10;
 /// The unit in which differences are written: a page of PostgreSQL.
 const WRITE_BYTES: usize = 8 << 10;
 const THREADS_MAX: usize = 8;
-/// The file systems that are known to keep `ctime` as described above. The last is XFS.
-const TRUSTED: [FsType; 3] = [EXT4_SUPER_MAGIC, BTRFS_SUPER_MAGIC, FsType(0x5846_5342)];
 
 impl Mirror {
     /// Keeps content in an empty directory, which the caller removes.
@@ -79,8 +73,7 @@ impl Mirror {
     /// Copies the changes since the last pass. The copy is exact only after a pass during which the tree did not
     /// change. Aborts if `check` fails.
     pub fn update(&mut self, tree: &Tree, is_changing: bool, check: Check<'_>) -> io::Result<()> {
-        let settled_at = (support::clock::local_ms() / 1000).cast_signed() - SETTLE_SECONDS;
-        let is_trusted = TRUSTED.contains(&fstatfs(&tree.0)?.filesystem_type());
+        let trusted_before = tree.ctime_trusted_before()?;
         self.listing = Listing::read(tree, is_changing, check)?;
         if is_changing {
             tree.sync()?;
@@ -98,8 +91,7 @@ impl Mirror {
                     match self.plan(tree, index, outdated.is_none(), &mut jobs) {
                         Err(_) if is_changing => CopiedFile::default(),
                         ranges => CopiedFile {
-                            ctime: Some(entry.ctime)
-                                .filter(|time| is_trusted && time.0 < settled_at),
+                            ctime: Some(entry.ctime).filter(|time| time.0 < trusted_before),
                             ranges: ranges?,
                         },
                     }

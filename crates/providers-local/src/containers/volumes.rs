@@ -24,6 +24,7 @@ pub(crate) use self::hostname::{hostname_for, save_hostnames};
 use contracts::ready::ready_until;
 
 use self::store::{DiskLock, DiskState, DiskStore};
+use self::stream::check_cancelled;
 use crate::{Error, LaunchSpec};
 
 /// How a runtime keeps the content of disks.
@@ -293,6 +294,17 @@ impl<S: Storage> Disks for NodeDisks<S> {
         task.await
             .map_err(volume_error)?
             .map_err(failed(&volume, "copied"))
+    }
+
+    async fn fingerprint(&self, disk: &DiskId) -> Option<u64> {
+        // Errors are ignored, because a concurrent write can cause them, and the snapshot reports any other.
+        let store = self.0.store();
+        store.load_own(disk).ok()?;
+        let (tree, released) = self.0.open(disk).await.ok()??;
+        let cancels = [store.stop.child_token(), released];
+        let _cancel_on_drop = cancels[0].clone().drop_guard();
+        let read = move || tree.fingerprint(&|| cancels.iter().try_for_each(check_cancelled));
+        store.tasks.spawn_blocking(read).await.ok()?.ok()?
     }
 
     async fn copy_live(

@@ -1,6 +1,7 @@
 //! A container runtime with in-memory disks. Like a database, each instance writes to its disks when it starts and stops.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,9 @@ pub(super) struct DiskTable {
     /// Imports fail for the volume with this name.
     pub(super) failing_import: Option<&'static str>,
     pub(super) fails_snapshots: bool,
+    pub(super) has_fingerprints: bool,
+    /// Whether all mounted disks are written just before the next snapshot.
+    pub(super) writes_before_snapshot: bool,
     /// The disk space of each node, if it is scarce.
     pub(super) available_mb: Option<u64>,
     pub(super) snapshot_failed_at_ms: u64,
@@ -118,6 +122,9 @@ impl Disks for FakeDisks {
             self.table.lock().snapshot_failed_at_ms = support::clock::now_ms();
             return Err(Error::unreachable("the snapshot timed out"));
         }
+        if std::mem::take(&mut self.table.lock().writes_before_snapshot) {
+            self.table.lock().write();
+        }
         let mut archives = Vec::new();
         for id in disks {
             let content = self.with_disk(id, |disk| Bytes::from(disk.content.clone()))?;
@@ -127,6 +134,12 @@ impl Disks for FakeDisks {
             archives,
             pause: Duration::ZERO,
         })
+    }
+
+    async fn fingerprint(&self, id: &DiskId) -> Option<u64> {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let hash = self.with_disk(id, |disk| hasher.hash_one(&disk.content));
+        hash.ok().filter(|_| self.table.lock().has_fingerprints)
     }
 
     async fn relabel(&self, volume: &Volume) -> Result<(), Error> {

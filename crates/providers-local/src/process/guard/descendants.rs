@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::thread;
 use std::time::Duration;
 
+use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill as send, killpg};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, getpid};
 
 /// Rounds of killing; each one finds what was forked during the last.
@@ -14,6 +16,11 @@ const ROUND_PAUSE: Duration = Duration::from_millis(5);
 /// Kills the process group and every descendant until none is left. Another thread reaps them.
 pub(super) fn kill(group: Pid) {
     for _ in 0..ROUNDS_MAX {
+        // Every descendant has an ancestor that is a child of the guard, so most commands need no search of /proc.
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        if waitid(Id::All, flags) == Err(Errno::ECHILD) {
+            return;
+        }
         let alive = all(getpid());
         if alive.is_empty() {
             return;

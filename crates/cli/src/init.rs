@@ -1,4 +1,4 @@
-//! `hearth init`: writes the manifest of an application from Dockerfiles or a Compose file.
+//! `hearth init`: writes the manifest of an application from Dockerfiles, a Compose file or source code.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,10 +15,15 @@ use crate::options::Options;
 
 #[cfg(test)]
 mod compose_tests;
+mod source;
+
+const KEEP_RUNNING: &str =
+    "scaling.min = 1  # 0 stops the server, and its timers, while it has no requests";
 
 const EXAMPLES: &str = "\
 Examples:
   hearth init
+  hearth init --source
   hearth init --compose compose.yaml --compose compose.prod.yaml
 
 A Compose file is converted service by service, unless the directory also has a Dockerfile and --compose is absent. The command \
@@ -27,7 +32,11 @@ prints how the result differs, and how to set its secrets.
 Otherwise, each Dockerfile in the directory or an immediate subdirectory becomes a function. If it has an EXPOSE instruction, the function \
 uses that port and gets a .localhost domain.
 
-In both cases, the command adds .env files to .dockerignore, to keep passwords and keys out of images.
+Without either, or with --source, a project with a requirements.txt, uv.lock or package.json gets build steps, which need no Docker. \
+Its commands come from the Procfile or the start script, and guesses are marked with GUESS. The command also creates a .dockerignore \
+from .gitignore, unless there is one.
+
+In all cases, the command adds .env files to .dockerignore, to keep passwords and keys out of images.
 
 Exit codes:
   0 created, 1 cannot write the file or convert everything, 64 invalid usage or file, nothing to convert, or hearth.toml exists";
@@ -38,6 +47,10 @@ pub struct InitArgs {
     /// Directory of the application
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
+
+    /// Write build steps for the source code, even if there is a Dockerfile or a Compose file
+    #[arg(long, conflicts_with_all = ["compose", "env_file", "profile", "print"])]
+    source: bool,
 
     /// Convert the directory's Compose file, or this one; repeat to merge files
     #[arg(long, value_name = "FILE", num_args = 0..=1)]
@@ -79,15 +92,31 @@ pub(crate) fn run(
         .dir
         .canonicalize()
         .map_err(|error| unreadable(&args.dir, &error))?;
+    let app = name_of(&dir.file_name().unwrap_or_default().to_string_lossy());
+    let project = source::Project {
+        dir: &dir,
+        app: &app,
+    };
     let compose_file = compose::find(&dir);
     let is_requested = args.compose.is_some()
         || args.print
         || !args.env_file.is_empty()
         || !args.profile.is_empty();
+    let subdirectories =
+        dirs_with_dockerfile(&dir).map_err(|error| unreadable(&args.dir, &error))?;
+    if args.source || (!is_requested && compose_file.is_none() && subdirectories.is_empty()) {
+        return from_source(options, &args, &project, console);
+    }
+    if project.is_supported() && !is_requested {
+        writeln!(
+            console.err,
+            "hint: to build the source code without Docker, use `hearth init --source` instead"
+        )?;
+    }
     if is_requested || (compose_file.is_some() && !dir.join("Dockerfile").is_file()) {
         return from_compose(options, &args, &dir, console);
     }
-    from_dockerfiles(options, &args, &dir, console)?;
+    from_dockerfiles(options, &args, &dir, &app, subdirectories, console)?;
     if let Some(name) = compose_file.as_deref().and_then(Path::file_name) {
         writeln!(
             console.err,
@@ -194,28 +223,71 @@ fn from_compose(
         .hint("each is a NOT CONVERTED comment in the manifest; to deploy, fix or accept the difference, and delete the comment"))
 }
 
+fn from_source(
+    options: &Options,
+    args: &InitArgs,
+    project: &source::Project<'_>,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    if !project.is_supported() {
+        let expected = if args.source {
+            ""
+        } else {
+            ", a Dockerfile or a Compose file"
+        };
+        let message = format!(
+            "{} has nothing to build, expected a requirements.txt, a uv.lock, a package.json{expected}",
+            args.dir.display()
+        );
+        return Err(Failure::usage(message)
+            .hint("start from a template with `hearth new --lang LANGUAGE NAME`"));
+    }
+    let path = args.dir.join(FILE);
+    if path.exists() {
+        return Err(already_exists(&path));
+    }
+    let draft = project.draft()?;
+    // The manifest comes last, so that no image can be built before its secrets are excluded.
+    let ignore_file = args.dir.join(".dockerignore");
+    if !ignore_file.exists() {
+        create(&ignore_file, &source::ignore_file::generate(project)?)?;
+        writeln!(console.err, "created {}", ignore_file.display())?;
+    }
+    let local = draft.output_dirs.iter().chain(&[".hearth", FILE]);
+    let local: Vec<_> = local.map(PathBuf::from).collect();
+    context::exclude(project.dir, "Dockerfile", &local, "local files", console)?;
+    exclude_env_files(&[project.dir.to_owned()], console)?;
+    create(&path, &draft.text)?;
+    if options.json {
+        let made = serde_json::json!({ "app": project.app, "functions": draft.functions, "guesses": draft.guesses() });
+        return Ok(console.json(&made.to_string())?);
+    }
+    for guess in draft.guesses() {
+        writeln!(console.err, "guess: {guess}")?;
+    }
+    Ok(console.text(&summary(&path, project.app, &draft.functions, &[]))?)
+}
+
 fn from_dockerfiles(
     options: &Options,
     args: &InitArgs,
     dir: &Path,
+    app: &str,
+    subdirectories: Vec<String>,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let app = name_of(&dir.file_name().unwrap_or_default().to_string_lossy());
     let mut functions = BTreeMap::new();
     let mut contexts = Vec::new();
-    for subdirectory in subdirectories(dir).map_err(|error| unreadable(&args.dir, &error))? {
+    for subdirectory in subdirectories {
         let path = dir.join(&subdirectory).join("Dockerfile");
-        if !path.is_file() {
-            continue;
-        }
         let is_root = subdirectory.is_empty();
         let mut id = if is_root {
-            app.clone()
+            app.to_owned()
         } else {
             name_of(&subdirectory)
         };
         let host = if is_root {
-            app.clone()
+            app.to_owned()
         } else {
             format!("{id}.{app}")
         };
@@ -227,18 +299,8 @@ fn from_dockerfiles(
         functions.insert(id, table);
         contexts.push(dir.join(&subdirectory));
     }
-    if functions.is_empty() {
-        let dir = args.dir.display();
-        let message = format!(
-            "neither {dir} nor one of its subdirectories has a Dockerfile, and there is no Compose file"
-        );
-        return Err(Failure::usage(message)
-            .hint("start from a template with `hearth new --lang LANGUAGE NAME`"));
-    }
     let tables: String = functions.values().map(String::as_str).collect();
-    let text = format!(
-        "# The application for `hearth dev` and `hearth up`. `hearth schema` prints all fields.\napp = \"{app}\"\n{tables}"
-    );
+    let text = format!("{}\n{tables}", header(app));
     let path = args.dir.join(FILE);
     if path.exists() {
         return Err(already_exists(&path));
@@ -261,7 +323,7 @@ fn from_dockerfiles(
         let made = serde_json::json!({ "app": app, "functions": ids });
         return Ok(console.json(&made.to_string())?);
     }
-    Ok(console.text(&summary(&path, &app, &ids, &[]))?)
+    Ok(console.text(&summary(&path, app, &ids, &[]))?)
 }
 
 /// Keeps the `.env` files of each build context out of its image, and says how functions get their values instead.
@@ -280,6 +342,12 @@ fn exclude_env_files(contexts: &[PathBuf], console: &mut Console<'_>) -> Result<
         )?;
     }
     Ok(())
+}
+
+fn header(app: &str) -> String {
+    format!(
+        "# The application for `hearth dev` and `hearth up`. `hearth schema` prints all fields.\napp = \"{app}\""
+    )
 }
 
 fn already_exists(path: &Path) -> Failure {
@@ -305,13 +373,14 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::usage(format!("cannot read {}: {error}", path.display()))
 }
 
-/// Returns an empty name for `dir` itself, followed by its non-hidden subdirectories.
-fn subdirectories(dir: &Path) -> io::Result<Vec<String>> {
+/// Returns the non-hidden subdirectories that have a Dockerfile, after an empty name if `dir` itself has one.
+fn dirs_with_dockerfile(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = vec![String::new()];
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name().into_string().ok();
         names.extend(name.filter(|name| !name.starts_with('.')));
     }
+    names.retain(|name| dir.join(name).join("Dockerfile").is_file());
     names.sort();
     Ok(names)
 }
@@ -328,10 +397,7 @@ fn function_table(id: &str, dir: &str, host: &str, dockerfile: &str) -> String {
         }
         lines.push(format!("domains = [\"{host}.localhost\"]"));
         lines.push("compress = true".to_owned());
-        lines.push(
-            "scaling.min = 1  # 0 stops the server, and its timers, while it has no requests"
-                .to_owned(),
-        );
+        lines.push(KEEP_RUNNING.to_owned());
         lines.push("# health = \"/healthz\"".to_owned());
     } else {
         lines.push("# The Dockerfile exposes no port. The program must listen on $PORT, or have contract = \"stdio\".".to_owned());
@@ -437,7 +503,7 @@ mod tests {
         let dir = parent.path().join("My.Shop");
         fs::create_dir_all(dir.join("Mail worker")).unwrap();
         let init = || run_line(&format!("init {}", dir.display()), "", false);
-        assert!(init().err.contains("has a Dockerfile"));
+        assert!(init().err.contains("a Dockerfile or a Compose file"));
         fs::write(dir.join("Dockerfile"), "FROM a\nEXPOSE 8000").unwrap();
         fs::write(dir.join("Mail worker/Dockerfile"), "FROM a").unwrap();
         assert_eq!(init().code, 0);

@@ -102,7 +102,8 @@ fn find_data_dirs(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-fn literal_pattern(path: &Path) -> String {
+/// The pattern that matches only this path.
+pub(crate) fn literal_pattern(path: &Path) -> String {
     let mut pattern = String::new();
     for character in path.to_string_lossy().chars() {
         if r"\*?[]!#".contains(character) {

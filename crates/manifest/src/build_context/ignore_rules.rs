@@ -37,7 +37,11 @@ impl IgnoreRules {
         }
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    /// Parses the text of an ignore file.
+    ///
+    /// # Errors
+    /// Fails with the line of an invalid pattern.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let mut rules = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.trim();

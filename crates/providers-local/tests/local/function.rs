@@ -1,5 +1,6 @@
 //! A function for the tests, compiled by `rustc` alone and linked statically, so that an image holds nothing else.
 
+use std::ffi::{CString, c_char};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::time::Duration;
@@ -8,6 +9,7 @@ fn main() {
     match std::env::args().nth(1).as_deref() {
         Some("http") => serve(),
         Some("stdio") => run_once(),
+        Some("xattr") => access_attribute(),
         Some("silent") => std::thread::sleep(Duration::from_mins(10)),
         Some("fail") => {
             eprintln!("this function does not come up");
@@ -22,6 +24,48 @@ fn main() {
         },
         other => panic!("unknown mode {other:?}"),
     }
+}
+
+/// `xattr PATH NAME HEX` sets an extended attribute, and `xattr PATH NAME` prints it in hexadecimal.
+fn access_attribute() {
+    extern "C" {
+        fn setxattr(
+            path: *const c_char,
+            name: *const c_char,
+            value: *const u8,
+            len: usize,
+            flags: i32,
+        ) -> i32;
+        fn getxattr(path: *const c_char, name: *const c_char, value: *mut u8, len: usize) -> isize;
+    }
+    let args: Vec<String> = std::env::args().skip(2).collect();
+    let path = CString::new(args[0].as_str()).expect("a path");
+    let name = CString::new(args[1].as_str()).expect("a name");
+    if let Some(hex) = args.get(2) {
+        let byte =
+            |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal digits");
+        let value: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        // SAFETY: The strings end with a zero, and the length is the buffer's.
+        let result =
+            unsafe { setxattr(path.as_ptr(), name.as_ptr(), value.as_ptr(), value.len(), 0) };
+        assert!(result == 0, "{}", std::io::Error::last_os_error());
+        return;
+    }
+    let mut value = [0; 64];
+    // SAFETY: As above.
+    let len = unsafe {
+        getxattr(
+            path.as_ptr(),
+            name.as_ptr(),
+            value.as_mut_ptr(),
+            value.len(),
+        )
+    };
+    assert!(len >= 0, "{}", std::io::Error::last_os_error());
+    for byte in &value[..len as usize] {
+        print!("{byte:02x}");
+    }
+    println!();
 }
 
 fn serve() {

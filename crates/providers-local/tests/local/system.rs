@@ -1,5 +1,7 @@
 //! The docker provider against a real engine.
 
+#[cfg(feature = "native")]
+mod builds;
 mod callers;
 #[cfg(feature = "native")]
 mod disks;

@@ -2,7 +2,8 @@
 //! (`native.rs`), and plain processes (`process.rs`). The `contracts` crate implements the protocols that instances speak.
 //!
 //! A zip function is a container with two read-only mounts. Each provider runs one-off commands in its `attach.rs`.
-//! `containers/volumes.rs` manages disks, and `private_names.rs` redirects `NAME.internal` to the inner listener.
+//! `native/build.rs` runs build steps, `containers/volumes.rs` manages disks, and `private_names.rs` redirects
+//! `NAME.internal` to the inner listener.
 //!
 //! # Invariants
 //! - Engine calls have a timeout and a concurrency limit, because an engine can hang. Streams bypass both, and calls

@@ -33,7 +33,7 @@ const NO_GROUPS: Reference = Reference::Own("no groups");
 
 /// In the order of the table and the chart.
 #[rustfmt::skip]
-pub(super) static HEADLINES: [Headline; 46] = [
+pub(super) static HEADLINES: [Headline; 50] = [
     row("main_traefik_c64_rps", "Main job: throughput", TRAEFIK).target(AtLeast(1.5)),
     row("main_traefik_paced_p50", "Main job: p50 at half load", TRAEFIK),
     row("main_traefik_paced_p99", "Main job: p99 at half load", TRAEFIK),
@@ -80,6 +80,10 @@ pub(super) static HEADLINES: [Headline; 46] = [
     row("steps_etcd_rps", "Workflow steps, etcd: throughput", RESTATE).target(AtLeast(0.8)),
     row("steps_etcd_cpu_us", "Workflow steps, etcd: server CPU time", RESTATE),
     row("waiting_timer_late_ms", "Latest timer among 100,000 workflows", Reference::None).target(AtMost(1000.0)),
+    row("unchanged_backup_cpu_ms", "Backup of an unchanged volume: CPU time", Reference::Peer("restic")).target(AtMost(5.0)),
+    row("stdio_process_cpu_ms", "stdio call of a process: added CPU time", Reference::None),
+    row("stdio_native_cpu_ms", "stdio call of a container: added CPU time", Reference::None),
+    row("idle_etcd_reads", "Idle node: reads of etcd each second", Reference::None).target(AtMost(3.0)),
 ];
 
 const fn row(name: &'static str, title: &'static str, reference: Reference) -> Headline {

@@ -25,6 +25,7 @@ mod growth;
 mod headline;
 mod html_page;
 mod http;
+mod idle_reads;
 mod job_batch;
 mod jobs;
 mod jwt;
@@ -51,6 +52,7 @@ mod scale;
 mod selection;
 mod site;
 mod statistics;
+mod stdio;
 mod stream;
 mod template;
 mod tls;
@@ -59,6 +61,7 @@ mod transfers;
 mod turns;
 mod users;
 mod variants;
+mod volume_backup;
 mod warm;
 mod webhook;
 mod workflows;
@@ -244,6 +247,15 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&traces::NAMES, async |report| {
         traces::measure(selection, report).await
+    })
+    .await?;
+    run.part(&[idle_reads::NAME], idle_reads::measure).await?;
+    run.part(&[volume_backup::NAME], async |report| {
+        volume_backup::measure(selection, report).await
+    })
+    .await?;
+    run.part(&stdio::NAMES, async |report| {
+        stdio::measure(selection, report).await
     })
     .await?;
     run.part(&frozen::NAMES, async |report| {

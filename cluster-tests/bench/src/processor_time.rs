@@ -74,6 +74,16 @@ pub(super) fn with_ended_threads(id: i32) -> anyhow::Result<Duration> {
     Ok(Duration::from(time))
 }
 
+/// The CPU time of a process and of the children that it has waited for, in steps of 10 ms.
+pub(super) fn with_ended_children(id: i32) -> anyhow::Result<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{id}/stat"))?;
+    let (_, fields) = stat.rsplit_once(')').context("a process has a name")?;
+    // User and system time of the process, and then of its children.
+    let ticks = fields.split_whitespace().skip(11).take(4);
+    let ticks: Result<u64, _> = ticks.map(str::parse::<u64>).sum();
+    Ok(Duration::from_millis(10 * ticks?))
+}
+
 /// The processor time of the calling thread.
 pub(super) fn of_this_thread() -> Duration {
     let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();

@@ -239,6 +239,8 @@ fn names() -> Vec<String> {
         .chain(&native::NAMES)
         .chain(&zip::NAMES)
         .chain(&[template::BYTECODE, template::second_node::NAME])
+        .chain(&[super::idle_reads::NAME, super::volume_backup::NAME])
+        .chain(&super::stdio::NAMES)
         .chain(&frozen::NAMES)
         .chain(&loss::NAMES)
         .chain(&loss::silent::NAMES)

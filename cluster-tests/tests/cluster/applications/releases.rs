@@ -1,6 +1,5 @@
 //! A release is whole: the one before it ends, calls stay in it, and nothing blocks the next one.
 
-use cluster_tests::Sandbox;
 use cluster_tests::api::function_path;
 use futures_util::future::join_all;
 use reqwest::Method;
@@ -103,38 +102,42 @@ async fn rollback_cancels_a_release_and_lets_its_command_finish() {
     assert_eq!(site.page("/").await["release"], "one");
 }
 
+/// A hundred functions, each with a domain that names the release.
 fn hundred_functions(release: &str) -> Value {
     let provider = json!({"command": [PROGRAM], "env": {"RELEASE": release}});
-    let spec = json!({"function": {"type": "process", "provider": provider}});
-    let all = (0..100).map(|number| (format!("f{number}"), spec.clone()));
+    let function = json!({"type": "process", "provider": provider});
+    let all = (0..100).map(|number| {
+        let domain = format!("f{number}.{release}.example.com");
+        let spec = json!({"function": function, "domains": [domain]});
+        (format!("f{number}"), spec)
+    });
     all.collect::<Map<_, _>>().into()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn release_changes_a_hundred_functions_in_the_embedded_store() {
-    let site = Site::start(1).await;
-    for release in ["one", "two"] {
+async fn heavy_hundred_functions_with_domains_deploy_and_roll_back_on_a_default_etcd() {
+    let site = Site::start(2).await;
+    for (release, changes) in [("one", 200), ("two", 300)] {
         let deployed = site.deploy(hundred_functions(release)).await;
-        assert_eq!(deployed["changes"].as_array().unwrap().len(), 100);
+        assert_eq!(deployed["changes"].as_array().unwrap().len(), changes);
     }
     let stored = site.sandbox.stored("f99").await;
     assert_eq!(stored["provider"]["env"]["RELEASE"], "two", "{stored}");
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn release_that_is_too_large_for_an_external_etcd_is_refused_in_its_dry_run() {
-    let sandbox = Sandbox::processes(1).await;
-    let node = sandbox.node(0);
-    let spec = json!({"functions": hundred_functions("one")});
-    for query in ["?dryRun=true", ""] {
-        let path = format!("{APPLICATION}/releases{query}");
-        let refused = node.config(Method::POST, &path, Some(&spec)).await;
-        assert_eq!(refused.status, 400, "{refused:?}");
-        assert!(refused.body.contains("the release needs"), "{refused:?}");
-    }
-    assert_eq!(
-        node.config(Method::GET, APPLICATION, None).await.status,
-        404
+    let path = format!("{APPLICATION}/rollback");
+    let first = json!({"release": 1});
+    let begun = site.node.config(Method::POST, &path, Some(&first)).await;
+    let rollback = site.wait_ended(&release_path(&begun)).await;
+    assert_eq!(rollback["status"], "live", "{rollback}");
+    let stored = site.sandbox.stored("f99").await;
+    assert_eq!(stored["provider"]["env"]["RELEASE"], "one", "{stored}");
+    let domains = site
+        .node
+        .config(Method::GET, "/v1/spaces/default/domains", None)
+        .await;
+    assert!(
+        domains.body.contains("f99.one.") && !domains.body.contains(".two."),
+        "{domains:?}"
     );
 }
 

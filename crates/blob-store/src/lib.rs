@@ -32,6 +32,6 @@ pub use record::{ArchiveRecord, archives_of};
 pub use remote::{ImageRuntime, ImageUse, ObjectStore};
 pub use runtimes::{base_image, base_images};
 pub use store::{
-    Args, Code, Compiler, Durability, FoundImage, JobBlobs, Packages, StepEntry, Tree,
+    Args, Code, Compiler, Durability, FoundImage, JobBlobs, LayerCheck, Packages, StepEntry, Tree,
     UnpackedPackage, digests_of, stream_file,
 };

@@ -39,7 +39,7 @@ mod upload;
 pub use blobs::stream_file;
 pub use bytecode::{Compiler, Tree};
 pub use code::Code;
-pub use images::{FoundImage, StepEntry, digests_of};
+pub use images::{FoundImage, LayerCheck, StepEntry, digests_of};
 pub use jobs::{Durability, JobBlobs};
 pub use trees::UnpackedPackage;
 
@@ -102,6 +102,7 @@ struct Shared {
     /// When to ask peers again for each pulled image that they failed to deliver.
     cached_retries: Mutex<HashMap<Digest, Instant>>,
     compilations: bytecode::Compilations,
+    directories: images::DirectoryCache,
 }
 
 impl Packages {
@@ -121,6 +122,7 @@ impl Packages {
             uploads: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             fetches: Semaphore::new(TRANSFERS_MAX),
             compilations: bytecode::Compilations::default(),
+            directories: images::DirectoryCache::default(),
             args,
         }))
     }

@@ -192,6 +192,21 @@ impl Packages {
         Ok(tokio::fs::File::open(&lease.path).await?.into_std().await)
     }
 
+    /// Like [`Packages::open_blob`], but checks only the size of this node's copy, and reads none of it.
+    pub(super) async fn open_blob_unverified(
+        &self,
+        space: Option<&Space>,
+        blob: Blob,
+    ) -> Result<File, Error> {
+        let lease = self.0.blobs.lease(&blob_name(space, blob.sha256));
+        self.fetch_blob(space, blob).await?;
+        let file = tokio::fs::File::open(&lease.path).await?;
+        if file.metadata().await?.len() != blob.size {
+            return Box::pin(self.open_blob(space, blob)).await;
+        }
+        Ok(file.into_std().await)
+    }
+
     pub(super) async fn write_blob(
         &self,
         space: Option<&Space>,

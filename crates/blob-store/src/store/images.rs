@@ -20,6 +20,8 @@ use serde::de::DeserializeOwned;
 use store::{Precondition, Revision, Transaction, Write, unless_conflict};
 use support::clock::now_ms;
 
+pub(super) use self::directories::DirectoryCache;
+pub use self::locate::LayerCheck;
 pub use self::steps::StepEntry;
 pub(super) use self::sweep::ImageSweep;
 use super::Packages;

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::fs::File;
 
-use blob_store::Packages;
+use blob_store::{LayerCheck, Packages};
 use config::settings::DockerSettings;
 use images::Parts;
 use protocol::Space;
@@ -61,8 +61,9 @@ pub(crate) async fn open(
     packages: &Packages,
     digest: &str,
     image: &StoredImage,
+    check: LayerCheck,
 ) -> Result<(File, Vec<File>), Error> {
-    let opened = Box::pin(packages.open_image(image)).await;
+    let opened = Box::pin(packages.open_image(image, check)).await;
     opened.map_err(|error| unavailable(digest, error))
 }
 

@@ -1,15 +1,20 @@
 //! The directories and symbolic links of an image, read from the headers of its layers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Seek};
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
-use protocol::image::ImageDirectory;
+use parking_lot::Mutex;
+use protocol::image::{Blob, ImageDirectory};
 use tar::EntryType;
 
 /// Bounds the memory for one image: the bytes of its paths, and an allowance for each entry.
 const BYTES_MAX: usize = 128 << 20;
 const ENTRY_BYTES: usize = 128;
+/// The bounds of the [`DirectoryCache`].
+const CACHED_BYTES_MAX: usize = 32 << 20;
+const CACHED_STACKS_MAX: usize = 64;
 /// The largest extension header, as in Go's reader.
 const HEADER_BYTES_MAX: u64 = 1 << 20;
 /// The limits of Linux.
@@ -20,14 +25,14 @@ const WHITEOUT_PREFIX: &str = ".wh.";
 /// After that prefix, hides what lower layers have in the directory.
 const OPAQUE: &str = ".wh..opq";
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Directories {
     /// By their paths relative to the root.
     entries: BTreeMap<PathBuf, Entry>,
     bytes: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Entry {
     Directory { mode: u32, uid: u64, gid: u64 },
     Link(PathBuf),
@@ -155,6 +160,32 @@ impl Directories {
             .collect();
         for path in below {
             self.entries.remove(&path);
+        }
+    }
+}
+
+/// The directories of recent stacks of layers, oldest first, so that a deploy reads only the layers that changed.
+#[derive(Debug, Default)]
+pub(in crate::store) struct DirectoryCache(Mutex<VecDeque<(Vec<Blob>, Arc<Directories>)>>);
+
+impl DirectoryCache {
+    /// The directories of as many of the lowest layers as are known, and the number of those layers.
+    pub(super) fn find(&self, layers: &[Blob]) -> (Arc<Directories>, usize) {
+        let stacks = self.0.lock();
+        let below = stacks.iter().filter(|(stack, _)| layers.starts_with(stack));
+        let highest = below.max_by_key(|(stack, _)| stack.len());
+        let found = highest.map(|(stack, directories)| (Arc::clone(directories), stack.len()));
+        found.unwrap_or_default()
+    }
+
+    pub(super) fn insert(&self, layers: &[Blob], directories: &Arc<Directories>) {
+        let mut stacks = self.0.lock();
+        stacks.retain(|(stack, _)| stack != layers);
+        stacks.push_back((layers.to_vec(), Arc::clone(directories)));
+        while stacks.len() > CACHED_STACKS_MAX
+            || stacks.iter().map(|(_, kept)| kept.bytes).sum::<usize>() > CACHED_BYTES_MAX
+        {
+            stacks.pop_front();
         }
     }
 }

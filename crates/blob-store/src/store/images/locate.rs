@@ -17,6 +17,15 @@ use crate::record::decode;
 use crate::requests::{CanExportImage, Export, ExportImage, ImageRecord, ReadManifest};
 use crate::{Error, Packages};
 
+/// How a node checks its copy of a layer before it is used. A copy that fails is fetched again.
+#[derive(Debug, Clone, Copy)]
+pub enum LayerCheck {
+    /// Hashes the whole layer.
+    Digest,
+    /// Reads nothing. This is for a caller that verifies the layers that it reads.
+    Size,
+}
+
 impl Packages {
     /// Finds an image by digest or alias: first in the space, then in the cluster, then among images that peers have
     /// pulled, which are fetched within `cached_timeout`. `None` means that it must come from a registry.
@@ -49,11 +58,18 @@ impl Packages {
     ///
     /// # Errors
     /// When no live node has one of them.
-    pub async fn open_image(&self, image: &StoredImage) -> Result<(File, Vec<File>), Error> {
+    pub async fn open_image(
+        &self,
+        image: &StoredImage,
+        check: LayerCheck,
+    ) -> Result<(File, Vec<File>), Error> {
         let space = image.space.as_ref();
         let mut layers = Vec::new();
         for layer in &image.layers {
-            layers.push(self.open_blob(space, *layer).await?);
+            layers.push(match check {
+                LayerCheck::Digest => self.open_blob(space, *layer).await?,
+                LayerCheck::Size => self.open_blob_unverified(space, *layer).await?,
+            });
         }
         let config = self.open_blob(space, image.config).await?;
         self.write_manifest(image).await?;

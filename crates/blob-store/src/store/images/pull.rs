@@ -3,28 +3,28 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
+use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use futures_util::stream::{self, BoxStream, StreamExt};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use protocol::Space;
-use protocol::image::ImageDirectory;
+use protocol::image::{Blob, ImageDirectory};
 use protocol::package::Digest;
 use sha2::{Digest as _, Sha256};
-use tokio::io::AsyncReadExt;
 
 use super::directories::Directories;
 use super::send::{CONFIG_BYTES_MAX, read_diff_ids};
-use crate::{Error, Packages};
+use crate::{Error, Packages, stream_file};
 
 /// The most directories that one request may ask about.
 const PATHS_MAX: usize = 1024;
-const PIECE_BYTES: usize = 256 << 10;
 
 /// Streams the layer with an index, compressed or not.
 type Layers<'a> = dyn Fn(usize) -> BoxStream<'a, io::Result<Bytes>> + Sync + 'a;
 
 impl Packages {
     /// Stores the configuration of an image, and the layers that the space lacks. Returns the configuration's digest.
+    /// It calls `layers` for each missing layer before it reads the first one.
     ///
     /// # Errors
     /// When a layer cannot be read or has another digest, or the space is full.
@@ -36,12 +36,15 @@ impl Packages {
     ) -> Result<Digest, Error> {
         let diff_ids = read_diff_ids(&config[..])?;
         let mut missing = self.missing_blobs(space, diff_ids.clone()).await?;
+        let mut uploads = Vec::new();
         for (index, diff_id) in diff_ids.into_iter().enumerate() {
             if missing.contains(&diff_id) {
-                self.upload_blob(Some(space), diff_id, layers(index))
-                    .await?;
+                uploads.push((diff_id, layers(index)));
                 missing.retain(|other| *other != diff_id);
             }
+        }
+        for (diff_id, layer) in uploads {
+            self.upload_blob(Some(space), diff_id, layer).await?;
         }
         let sha256 = Digest(Sha256::digest(&config).into());
         self.upload_blob(Some(space), sha256, stream::iter([Ok(config)]).boxed())
@@ -68,12 +71,16 @@ impl Packages {
             None if self.can_export(sha256).await => self.export_image(sha256).await?,
             None => return Ok(None),
         };
-        let (config, layers) = self.open_image(&image).await?;
+        let config = self.open_blob(None, image.config).await?;
         let config = self.blocking(move |_| read_configuration(config)).await?;
-        let layer = |index: usize| match layers.get(index).map(File::try_clone) {
-            Some(Ok(file)) => pieces(file),
-            Some(Err(error)) => stream::iter([Err(error)]).boxed(),
-            None => stream::iter([Err(io::Error::other("the image lacks a layer"))]).boxed(),
+        let layer = |index: usize| {
+            let blob = image.layers.get(index).copied();
+            let opened = async move {
+                let blob = blob.ok_or_else(|| io::Error::other("the image lacks a layer"))?;
+                let file = self.open_blob(None, blob).await;
+                file.map(stream_file).map_err(io::Error::other)
+            };
+            stream::once(opened).try_flatten().boxed()
         };
         self.receive_image(space, config.into(), &layer)
             .await
@@ -120,17 +127,13 @@ impl Packages {
         }
         let image = self.assemble_image(Some(space), sha256).await?;
         let config = self.open_blob(Some(space), image.config).await?;
-        let mut layers = Vec::new();
-        for layer in image.layers.iter().filter(|_| !paths.is_empty()) {
-            layers.push(self.open_blob(Some(space), *layer).await?);
-        }
+        let layers = if paths.is_empty() {
+            &[]
+        } else {
+            image.layers.as_slice()
+        };
+        let directories = Box::pin(self.read_directories(space, layers)).await?;
         self.blocking(move |_| {
-            let mut directories = Directories::default();
-            for layer in layers {
-                directories.add_layer(layer).map_err(|error| {
-                    Error::Invalid(format!("a layer of the image cannot be read: {error}"))
-                })?;
-            }
             let mut resolved = BTreeMap::new();
             for path in paths {
                 let chain = directories.resolve(&path).map_err(Error::Invalid)?;
@@ -140,15 +143,37 @@ impl Packages {
         })
         .await
     }
-}
 
-fn pieces(file: File) -> BoxStream<'static, io::Result<Bytes>> {
-    let pieces = stream::try_unfold(tokio::fs::File::from_std(file), |mut file| async move {
-        let mut piece = BytesMut::with_capacity(PIECE_BYTES);
-        let len = file.read_buf(&mut piece).await?;
-        Ok((len > 0).then_some((piece.freeze(), file)))
-    });
-    pieces.boxed()
+    /// Reads only the headers of the layers, and skips the lower ones that it has read before.
+    async fn read_directories(
+        &self,
+        space: &Space,
+        layers: &[Blob],
+    ) -> Result<Arc<Directories>, Error> {
+        let (mut directories, known) = self.0.directories.find(layers);
+        for (index, layer) in layers.iter().enumerate().skip(known) {
+            // The next image usually differs only in its top layer.
+            if index + 1 == layers.len() {
+                self.0.directories.insert(&layers[..index], &directories);
+            }
+            let file = self.open_blob_unverified(Some(space), *layer).await?;
+            let added = self.blocking(move |_| {
+                Arc::make_mut(&mut directories)
+                    .add_layer(file)
+                    .map_err(|error| {
+                        Error::Invalid(format!("a layer of the image cannot be read: {error}"))
+                    })?;
+                Ok(directories)
+            });
+            let added = added.await;
+            if added.is_err() {
+                // This replaces a damaged copy, so that the next attempt succeeds.
+                self.open_blob(Some(space), *layer).await?;
+            }
+            directories = added?;
+        }
+        Ok(directories)
+    }
 }
 
 fn read_configuration(file: File) -> Result<String, Error> {

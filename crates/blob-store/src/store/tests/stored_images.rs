@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::{FUNCTION, Node, answer, nodes, space};
 use crate::store::blobs::blob_name;
 use crate::store::images::ImageSweep;
-use crate::{Args, Error, ImageRuntime, ImageUse, Packages};
+use crate::{Args, Error, ImageRuntime, ImageUse, LayerCheck, Packages};
 
 const LIMIT: Duration = Duration::from_mins(1);
 
@@ -79,7 +79,7 @@ impl Node {
             .locate_image(&space(), sha256, LIMIT)
             .await?
             .unwrap();
-        let (_, mut layers) = self.packages.open_image(&image).await?;
+        let (_, mut layers) = self.packages.open_image(&image, LayerCheck::Digest).await?;
         Ok(io::read_to_string(layers.remove(0)).unwrap())
     }
 
@@ -587,4 +587,57 @@ async fn list_of_images_skips_a_damaged_record() {
     let intact = node.import("2").await.unwrap();
     node.store.put(&key, "{".into(), None).await.unwrap();
     assert_eq!(node.packages.images(None).await.unwrap(), [intact]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn damaged_layer_is_fetched_again_if_its_check_finds_the_damage() {
+    let [first, second] = nodes(&PackagesSettings::default());
+    connect_all(&[&first, &second]);
+    let image = first.import("1").await.unwrap();
+    let name = blob_name(None, digest("layer"));
+    let path = first.packages.0.blobs.path().join(name);
+    for (stored, check, expected) in [
+        ("LAYER", LayerCheck::Size, "LAYER"),
+        ("lay", LayerCheck::Size, "layer"),
+        ("LAYER", LayerCheck::Digest, "layer"),
+    ] {
+        fs::write(&path, stored).unwrap();
+        let (_, layers) = first.packages.open_image(&image, check).await.unwrap();
+        assert_eq!(io::read_to_string(&layers[0]).unwrap(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn inspection_of_a_new_top_layer_reads_no_lower_layer() {
+    let [node] = nodes(&PackagesSettings::default());
+    let layer = |path: &str, uid: u64| {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Directory);
+        header.set_size(0);
+        header.set_mode(0o755);
+        header.set_uid(uid);
+        header.set_gid(0);
+        let mut archive = tar::Builder::new(Vec::new());
+        archive.append_data(&mut header, path, io::empty()).unwrap();
+        String::from_utf8(archive.into_inner().unwrap()).unwrap()
+    };
+    let base = layer("srv", 7);
+    node.send_blob(&base, base.clone().into()).await.unwrap();
+    let name = blob_name(Some(&space()), digest(&base));
+    for uid in [1, 2] {
+        let top = layer("srv/app", uid);
+        let diff_ids = [digest(&base), digest(&top)].map(format_digest);
+        let config = json!({"rootfs": {"diff_ids": diff_ids}}).to_string();
+        for blob in [&top, &config] {
+            node.send_blob(blob, blob.clone().into()).await.unwrap();
+        }
+        let paths = vec!["/srv/app".to_owned()];
+        let own = space();
+        let inspecting = node.packages.inspect_image(&own, digest(&config), paths);
+        let (_, directories) = Box::pin(inspecting).await.unwrap();
+        let owners: Vec<_> = directories["/srv/app"].iter().map(|dir| dir.uid).collect();
+        assert_eq!(owners, [7, uid]);
+        // Reading the base again would now give another owner.
+        fs::write(node.packages.0.blobs.path().join(&name), layer("srv", 8)).unwrap();
+    }
 }

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
 
+use blob_store::LayerCheck;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use protocol::image::{StoredImage, format_digest};
@@ -64,7 +65,8 @@ async fn find_or_load(
     if let Some(id) = find(&docker, &name).await? {
         return Ok(Some(id));
     }
-    let (config, layers) = stored::open(packages, &digest, &image).await?;
+    // An engine can keep an image whose layer it could not unpack, so it must not get a damaged one.
+    let (config, layers) = stored::open(packages, &digest, &image, LayerCheck::Digest).await?;
     // A different digest may identify an index, in which a registry offers an image for this engine.
     if digest != format_digest(image.config.sha256) {
         let version = docker

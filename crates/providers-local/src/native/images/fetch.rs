@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use blob_store::LayerCheck;
 use images::{Credentials, Image, Registry};
 use protocol::Space;
 use protocol::image::StoredImage;
@@ -12,7 +13,7 @@ use super::{Images, Shared};
 use crate::Error;
 
 use crate::containers::reference::Reference;
-use crate::containers::registry::{count_pull, login};
+use crate::containers::registry::{PULL_TIME_MAX, count_pull, login};
 use crate::containers::stored;
 use crate::containers::stored::unavailable;
 
@@ -48,11 +49,10 @@ impl Images {
         let digest = digest.to_owned();
         let space = space.clone();
         let task = async move {
-            let limit = images.0.settings.pull_timeout;
             let fetch = Box::pin(images.try_cluster_first(&space, &image, &digest));
-            let fetched = timeout(limit, fetch).await;
+            let fetched = timeout(PULL_TIME_MAX, fetch).await;
             let fetched = fetched.unwrap_or_else(|_| {
-                let why = format!("the download took longer than {limit:?} (docker.pull_timeout)");
+                let why = format!("the download took longer than {PULL_TIME_MAX:?}");
                 Err(unavailable(&image, why))
             });
             images.0.fetches.lock().remove(&key);
@@ -110,11 +110,23 @@ impl Images {
         let Some(packages) = &self.0.packages else {
             return Err(unavailable(image, "this node stores no blobs"));
         };
-        let (config, layers) = stored::open(packages, digest, located).await?;
-        let _permit = self.0.transfers.acquire().await;
         let owner = located.space.as_ref().map(Space::as_str);
-        let loaded = self.0.store.load(owner, digest, config, layers).await;
-        loaded.map_err(|error| classify(image, &error))
+        // The store reads only the layers that it lacks, and verifies them while it unpacks them.
+        let mut check = LayerCheck::Size;
+        loop {
+            let (config, layers) = stored::open(packages, digest, located, check).await?;
+            let _permit = self.0.transfers.acquire().await;
+            match (
+                self.0.store.load(owner, digest, config, layers).await,
+                check,
+            ) {
+                // This node's copy may be damaged, while a peer's is intact.
+                (Err(images::Error::BrokenLayer { .. }), LayerCheck::Size) => {
+                    check = LayerCheck::Digest;
+                }
+                (loaded, _) => return loaded.map_err(|error| classify(image, &error)),
+            }
+        }
     }
 
     async fn try_sources(&self, image: &str, digest: &str) -> Fetched {

@@ -176,6 +176,7 @@ impl Images {
             image: &image,
             digest: &digest,
             uses_credentials,
+            meter: None,
         };
         self.volumes_here(image).await.ok()
     }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::Space;
 use crate::function::Invalid;
 use crate::package::Digest;
+use crate::{Failure, Space};
 
 /// Docker's limit on the layers of an image.
 pub const LAYERS_MAX: usize = 128;
@@ -93,6 +94,37 @@ pub struct ImagePull<'a> {
     pub digest: &'a str,
     /// Whether the node may log in to the registry.
     pub uses_credentials: bool,
+    /// Receives the progress of the download.
+    pub meter: Option<&'a PullMeter>,
+}
+
+/// The current progress of a pull, which its download updates.
+pub type PullMeter = Mutex<PullProgress>;
+
+/// How far a pull has come. Only the layers that the space lacks count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PullProgress {
+    /// The bytes that have arrived from the registry.
+    pub bytes: u64,
+    /// The compressed size of all layers.
+    pub bytes_total: u64,
+    /// The layers that have arrived.
+    pub layers: usize,
+    /// The number of layers.
+    pub layers_total: usize,
+}
+
+/// A line of the streamed response to a [`PullRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PullOutput {
+    /// The pull goes on.
+    Progress(PullProgress),
+    /// The pull has succeeded. This is the last line.
+    Image(PulledImage),
+    /// The pull has failed. This is the last line.
+    Error(Failure),
 }
 
 /// An image whose blobs a space has.

@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use blob_store::{FoundImage, ImageUse, Packages, digests_of};
 use protocol::image::{
-    ImageName, ImagePull, PullRequest, PulledImage, Reference, StoredImage, format_digest,
-    parse_digest,
+    ImageName, ImagePull, PullMeter, PullRequest, PulledImage, Reference, StoredImage,
+    format_digest, parse_digest,
 };
 use protocol::json::read_exported;
 use protocol::package::Digest;
@@ -78,7 +78,12 @@ impl<'a> Images<'a> {
     ///
     /// # Errors
     /// Fails if the image cannot be found or downloaded, or exceeds the space's quota.
-    pub async fn pull(self, space: &Space, request: &PullRequest) -> Result<PulledImage, Error> {
+    pub async fn pull(
+        self,
+        space: &Space,
+        request: &PullRequest,
+        meter: &PullMeter,
+    ) -> Result<PulledImage, Error> {
         let image = request.image.as_str();
         parse_reference(image).map_err(Error::Image)?;
         let packages = self.blobs().map_err(Error::Image)?;
@@ -100,6 +105,7 @@ impl<'a> Images<'a> {
                 image,
                 digest: &digest,
                 uses_credentials,
+                meter: Some(meter),
             };
             self.catalog
                 .cluster

@@ -74,6 +74,8 @@ impl Manifest {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Descriptor {
     pub(crate) digest: Digest,
+    #[serde(default)]
+    pub(crate) size: u64,
     platform: Option<Platform>,
     #[serde(default)]
     pub(crate) annotations: BTreeMap<String, String>,

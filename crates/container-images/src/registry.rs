@@ -3,10 +3,14 @@
 mod client;
 mod download;
 mod guard;
+mod manifests;
 mod response;
 mod retries;
+#[cfg(test)]
+mod tests;
 mod token;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,14 +22,15 @@ use futures_util::stream::BoxStream;
 use http_client::OutboundPolicy;
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
-use reqwest::Response;
 use reqwest::header::{ACCEPT, RANGE};
+use reqwest::{Method, Response};
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
+use url::{Origin, Url};
 
 use self::client::Client;
 use self::response::RequestError;
 use self::retries::Retries;
-use self::token::Authorization;
+use self::token::{Authorization, Challenge};
 use crate::Error;
 use crate::blob::blocking;
 use crate::digest::Digest;
@@ -38,13 +43,17 @@ const MANIFEST_TYPES: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
+const DIGEST_HEADER: &str = "docker-content-digest";
+
 /// An authenticated client for one image, which retries transient failures.
 pub struct Registry {
     client: Client,
     reference: Reference,
     credentials: Credentials,
-    authorization: Mutex<Authorization>,
+    /// The registry and each host that it redirects to have separate logins.
+    authorizations: Mutex<HashMap<Origin, Authorization>>,
     timeout: Duration,
+    stall_timeout: Duration,
 }
 
 /// An image in a registry.
@@ -69,6 +78,8 @@ pub struct RegistryOptions {
     pub certificates_dir: PathBuf,
     /// The timeout for each attempt to log in, fetch a manifest, or receive a blob's response head.
     pub timeout: Duration,
+    /// How long a download may go without receiving data, including its retries.
+    pub stall_timeout: Duration,
 }
 
 /// Login credentials for a registry, redacted in `Debug` output.
@@ -121,6 +132,7 @@ impl Registry {
             .transpose()?;
         let image = image.to_owned();
         let timeout = options.timeout;
+        let stall_timeout = options.stall_timeout;
         let options = options.clone();
         let (reference, client, credentials) = blocking(move || {
             let mut reference = manifest::parse_reference(&image)?;
@@ -135,11 +147,12 @@ impl Registry {
             client,
             reference,
             credentials,
-            authorization: Mutex::new(Authorization::None),
+            authorizations: Mutex::default(),
             timeout,
+            stall_timeout,
         };
         let mut retries = Retries::of_lookup();
-        while let Err(error) = registry.renew_token().await {
+        while let Err(error) = registry.renew_token(None).await {
             // Like Docker, this does not wait for a host that cannot be reached at all. The caller may have another source.
             if matches!(&error, RequestError::Transport(error) if error.is_connect()) {
                 return Err(error.classify());
@@ -154,6 +167,14 @@ impl Registry {
     /// # Errors
     /// Fails if the registry does not return the manifest.
     pub async fn resolve(&self) -> Result<String, Error> {
+        // Docker Hub counts only GET requests against its quota. A registry that a user chose must have served the
+        // manifest, because it could otherwise state the digest of somebody else's private image.
+        if let Some(digest) = Box::pin(self.stated_digest()).await
+            && (self.client.guard.is_none()
+                || manifests::find(&self.manifest_key(digest.as_str())).is_some())
+        {
+            return Ok(digest.to_string());
+        }
         Ok(self.manifest(&self.reference).await?.0.to_string())
     }
 
@@ -178,12 +199,12 @@ impl Registry {
     }
 
     async fn read_configuration(&self) -> Result<(Digest, Vec<u8>, Vec<Descriptor>), Error> {
-        let (digest, mut manifest) = self.manifest(&self.reference).await?;
+        let (digest, mut manifest) = self.cached_manifest(&self.reference).await?;
         for _ in 0..manifest::DEPTH_MAX {
             let Some(config) = manifest.config else {
                 let selected = manifest.select()?.digest.to_string();
                 (_, manifest) = self
-                    .manifest(&self.reference.clone_with_digest(selected))
+                    .cached_manifest(&self.reference.clone_with_digest(selected))
                     .await?;
                 continue;
             };
@@ -210,6 +231,28 @@ impl Registry {
         download::chunks(self, digest)
     }
 
+    /// Asks for the image's digest with HEAD. That is optional for a registry, and its errors have no body, so the caller
+    /// falls back to GET.
+    async fn stated_digest(&self) -> Option<Digest> {
+        let name = manifest_name(&self.reference);
+        let mut retries = Retries::of_lookup();
+        let response = loop {
+            let request = self.request(Method::HEAD, "manifests", name, 0);
+            match call(self.timeout, request).await {
+                Ok(response) => break response,
+                Err(error @ RequestError::Unauthorized(_)) => {
+                    retries.recover(self, error).await.ok()?;
+                }
+                Err(_) => return None,
+            }
+        };
+        let stated = response.headers().get(DIGEST_HEADER)?.to_str().ok()?;
+        if self.reference.digest().is_some_and(|own| own != stated) {
+            return None;
+        }
+        Digest::try_from(stated.to_owned()).ok()
+    }
+
     async fn manifest(&self, reference: &Reference) -> Result<(Digest, Manifest), Error> {
         let mut retries = Retries::of_lookup();
         let json = loop {
@@ -218,14 +261,33 @@ impl Registry {
                 Err(error) => retries.recover(self, error).await?,
             }
         };
-        Ok((Digest::of(&json), manifest::parse("the manifest", &json)?))
+        let digest = Digest::of(&json);
+        let manifest = manifest::parse("the manifest", &json)?;
+        manifests::insert(self.manifest_key(digest.as_str()), json);
+        Ok((digest, manifest))
+    }
+
+    /// Like [`Registry::manifest`], but makes no request for a digest that the repository has served before.
+    async fn cached_manifest(&self, reference: &Reference) -> Result<(Digest, Manifest), Error> {
+        let key = reference.digest().map(|digest| self.manifest_key(digest));
+        match key.and_then(|key| manifests::find(&key)) {
+            Some(json) => Ok((Digest::of(&json), manifest::parse("the manifest", &json)?)),
+            None => self.manifest(reference).await,
+        }
+    }
+
+    /// A manifest that needed a login is not found without one.
+    fn manifest_key(&self, digest: &str) -> String {
+        let has_login = self.private_repository().is_some();
+        let repository = self.reference.repository();
+        format!("{}/{repository}@{digest} {has_login}", self.client.origin)
     }
 
     /// Verifies the manifest against the digest that was requested, and the one that the registry states.
     async fn request_manifest(&self, reference: &Reference) -> Result<Vec<u8>, RequestError> {
-        let name = reference.digest().or_else(|| reference.tag());
-        let response = self.get("manifests", name.unwrap_or("latest"), 0).await?;
-        let header = response.headers().get("docker-content-digest").cloned();
+        let name = manifest_name(reference);
+        let response = self.request(Method::GET, "manifests", name, 0).await?;
+        let header = response.headers().get(DIGEST_HEADER).cloned();
         let json = response::read("the manifest", response).await?;
         let stated = header.as_ref().and_then(|value| value.to_str().ok());
         let stated = stated.filter(|digest| !digest.is_empty());
@@ -238,39 +300,67 @@ impl Registry {
     }
 
     /// Requests one of the repository's `manifests` or `blobs`, from the byte at `offset`.
-    async fn get(&self, kind: &str, name: &str, offset: usize) -> Result<Response, RequestError> {
-        let Client { http, origin, .. } = &self.client;
-        let repository = self.reference.repository();
-        let mut request = http.get(format!("{origin}/v2/{repository}/{kind}/{name}"));
-        request = match &*self.authorization.lock() {
-            Authorization::None => request,
-            Authorization::Basic(user, password) => request.basic_auth(user, Some(password)),
-            Authorization::Bearer(token) => request.bearer_auth(token),
+    async fn request(
+        &self,
+        method: Method,
+        kind: &str,
+        name: &str,
+        offset: usize,
+    ) -> Result<Response, RequestError> {
+        let send = |url: Url| {
+            let origin = url.origin();
+            let mut request = self.client.http.request(method.clone(), url);
+            request = match self.authorizations.lock().get(&origin) {
+                None | Some(Authorization::None) => request,
+                Some(Authorization::Basic(user, password)) => {
+                    request.basic_auth(user, Some(password))
+                }
+                Some(Authorization::Bearer(token)) => request.bearer_auth(token),
+            };
+            if offset > 0 {
+                request = request.header(RANGE, format!("bytes={offset}-"));
+            }
+            request.header(ACCEPT, MANIFEST_TYPES.join(", ")).send()
         };
-        if offset > 0 {
-            request = request.header(RANGE, format!("bytes={offset}-"));
+        let repository = self.reference.repository();
+        let mut response = send(self.client.url(&format!("{repository}/{kind}/{name}"))).await?;
+        // A redirect to another host drops the Authorization header, so that host's own token needs a new request.
+        let host = response.url().origin();
+        if response.status() == 401
+            && host != self.client.origin.origin()
+            && self.authorizations.lock().contains_key(&host)
+        {
+            response = send(response.url().clone()).await?;
         }
-        let request = request.header(ACCEPT, MANIFEST_TYPES.join(", "));
-        let response = request.send().await?;
         if !matches!(response.status().as_u16(), 200 | 206) {
             return Err(response::failure(response).await);
         }
         Ok(response)
     }
 
-    async fn log_in(&self) -> Result<(), Error> {
+    async fn log_in(&self, challenge: &Challenge) -> Result<(), Error> {
+        let challenge = Some(challenge).filter(|challenge| !challenge.is_empty());
         let mut retries = Retries::of_lookup();
-        while let Err(error) = self.renew_token().await {
+        while let Err(error) = self.renew_token(challenge).await {
             retries.pause(error.classify()).await?;
         }
         Ok(())
     }
 
-    async fn renew_token(&self) -> Result<(), RequestError> {
-        let request = token::request(&self.client, &self.reference, &self.credentials);
-        let authorization = call(self.timeout, request).await?;
-        *self.authorization.lock() = authorization;
-        Ok(())
+    /// Responds to a challenge, or else to the one that the registry sends for `/v2/`.
+    async fn renew_token(&self, challenge: Option<&Challenge>) -> Result<(), RequestError> {
+        let login = async {
+            let challenge = match challenge {
+                Some(challenge) => challenge.clone(),
+                None => Challenge::request(&self.client).await?,
+            };
+            let response = challenge.respond(&self.client, &self.reference, &self.credentials);
+            let authorization = response.await?;
+            let mut authorizations = self.authorizations.lock();
+            authorizations.insert(challenge.origin(), authorization);
+            Ok(())
+        };
+        call(self.timeout, login).await
     }
 }
 
@@ -278,6 +368,11 @@ impl RemoteImage {
     /// Streams a layer as the registry has it, usually compressed. The lowest one has the index 0.
     pub fn layer(&self, index: usize) -> BoxStream<'_, Result<Bytes, Error>> {
         self.registry.blob(&self.layers[index].digest)
+    }
+
+    /// The size of that stream, as the manifest states it.
+    pub fn layer_bytes(&self, index: usize) -> u64 {
+        self.layers[index].size
     }
 }
 
@@ -302,6 +397,11 @@ async fn call<T>(
         let why = format!("the request to the registry failed: no response within {timeout:?} (docker.resolve_timeout)");
         Err(Error::Unavailable(why).into())
     })
+}
+
+fn manifest_name(reference: &Reference) -> &str {
+    let name = reference.digest().or_else(|| reference.tag());
+    name.unwrap_or("latest")
 }
 
 fn has_digest(bytes: &[u8], digest: &str) -> bool {

@@ -208,6 +208,7 @@ impl Images<'_> {
             image,
             digest,
             uses_credentials,
+            meter: None,
         };
         let paths = self.catalog.cluster.image_volumes(image).await;
         paths.map_err(Error::Image)
@@ -330,6 +331,7 @@ impl Images<'_> {
                 image,
                 digest,
                 uses_credentials: false,
+                meter: None,
             };
             self.catalog
                 .cluster

@@ -207,7 +207,7 @@ async fn pull(catalog: &Catalog, space: &str, image: &str) -> Result<PulledImage
     };
     catalog
         .images()
-        .pull(&space.parse().unwrap(), &request)
+        .pull(&space.parse().unwrap(), &request, &PullMeter::default())
         .await
 }
 

@@ -23,9 +23,18 @@ const READ_TIMEOUT: Duration = Duration::from_mins(1);
 pub(super) struct Client {
     pub(super) http: reqwest::Client,
     /// Scheme, host and port of the registry.
-    pub(super) origin: String,
+    pub(super) origin: Url,
     /// `None` if the registry may refer to any address.
     pub(super) guard: Option<Arc<Guard>>,
+}
+
+impl Client {
+    /// The URL of a path below the registry's `/v2/`.
+    pub(super) fn url(&self, path: &str) -> Url {
+        let mut url = self.origin.clone();
+        url.set_path(&format!("/v2/{path}"));
+        url
+    }
 }
 
 /// Blocks while it reads certificates.
@@ -46,10 +55,15 @@ pub(super) fn build(
     let authorities = read_authorities(&dir).map_err(|error| unusable(&error))?;
     let has_tls = uses_tls(registry, &options.insecure, !authorities.is_empty());
     let scheme = if has_tls { "https" } else { "http" };
-    let origin = format!("{scheme}://{}", reference.resolve_registry());
+    // This is the name in Docker's list of hosts that firewalls must allow.
+    let host = match reference.resolve_registry() {
+        "index.docker.io" => "registry-1.docker.io",
+        host => host,
+    };
+    let origin = parse_origin(&format!("{scheme}://{host}"))?;
     let mut guard = None;
     if let (Credentials::Anonymous, Some(policy)) = (credentials, policy_for(registry, options)) {
-        guard = Guard::new(policy, parse_origin(&origin)?).map(Arc::new);
+        guard = Guard::new(policy, origin.clone()).map(Arc::new);
     }
     // A user names the image, but registries are reached as a container engine reaches them: through the operator's proxy.
     let http = http_client::build(&UrlSource::Operator, |mut builder| {

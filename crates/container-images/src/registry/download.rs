@@ -2,7 +2,7 @@
 
 use bytes::{Buf, Bytes};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use reqwest::{Response, StatusCode};
+use reqwest::{Method, Response, StatusCode};
 use sha2::{Digest as _, Sha256};
 
 use super::response::RequestError;
@@ -43,12 +43,18 @@ struct Download<'a> {
 
 impl Download<'_> {
     async fn advance(mut self) -> Result<Option<(Bytes, Self)>, Error> {
-        loop {
-            match self.read().await {
-                Ok(Some(chunk)) => return Ok(Some((chunk, self))),
-                Ok(None) => break,
-                Err(error) => self.retries.recover(self.registry, error).await?,
+        let limit = self.registry.stall_timeout;
+        let read = tokio::time::timeout(limit, Box::pin(self.read_with_retries())).await;
+        let stalled = |_| {
+            let why = format!("the registry sent no data for {limit:?} (docker.pull_timeout)");
+            Error::Unavailable(why)
+        };
+        if let Some(chunk) = read.map_err(stalled)?? {
+            // Only consecutive attempts without progress end a download.
+            if !chunk.is_empty() {
+                self.retries = Retries::of_download();
             }
+            return Ok(Some((chunk, self)));
         }
         if hex::encode(self.hash.finalize()) != self.digest.hex() {
             return Err(Error::Invalid(
@@ -56,6 +62,15 @@ impl Download<'_> {
             ));
         }
         Ok(None)
+    }
+
+    async fn read_with_retries(&mut self) -> Result<Option<Bytes>, Error> {
+        loop {
+            match self.read().await {
+                Ok(chunk) => return Ok(chunk),
+                Err(error) => self.retries.recover(self.registry, error).await?,
+            }
+        }
     }
 
     /// Reads the next chunk, which is empty if all of it was skipped. Returns `None` at the end.
@@ -78,7 +93,7 @@ impl Download<'_> {
 
     async fn request(&mut self) -> Result<Response, RequestError> {
         let registry = self.registry;
-        let request = registry.get("blobs", self.digest.as_str(), self.received);
+        let request = registry.request(Method::GET, "blobs", self.digest.as_str(), self.received);
         let response = call(registry.timeout, request).await?;
         let is_partial = response.status() == StatusCode::PARTIAL_CONTENT;
         self.repeated = if is_partial { 0 } else { self.received };

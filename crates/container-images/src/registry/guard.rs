@@ -89,6 +89,7 @@ mod tests {
             policy: Some(Arc::new(policy(allowed))),
             certificates_dir: "/nonexistent".into(),
             timeout: Duration::from_secs(30),
+            stall_timeout: Duration::from_mins(1),
         }
     }
 

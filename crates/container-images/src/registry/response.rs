@@ -5,15 +5,16 @@ use reqwest::Response;
 use serde_json::Value;
 use support::root_cause;
 
+use super::token::Challenge;
 use crate::{Error, manifest};
 
-const DENIED: &str = "the registry denied access (unauthorized); check the name, and the credentials in docker.registries or docker.credentials_file";
+pub(super) const DENIED: &str = "the registry denied access (unauthorized); check the name, and the credentials in docker.registries or docker.credentials_file";
 
 /// Why one attempt of a request failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
     #[error("{DENIED}")]
-    Unauthorized,
+    Unauthorized(Challenge),
     #[error("the request to the registry failed: {}", root_cause(.0))]
     Transport(#[from] reqwest::Error),
     #[error(transparent)]
@@ -23,7 +24,7 @@ pub(super) enum RequestError {
 impl RequestError {
     pub(super) fn classify(self) -> Error {
         match self {
-            Self::Unauthorized => Error::NotFound(self.to_string()),
+            Self::Unauthorized(_) => Error::NotFound(self.to_string()),
             Self::Transport(error) if error.is_redirect() || find_forbidden(&error).is_some() => {
                 Error::Forbidden(root_cause(&error))
             }
@@ -44,7 +45,7 @@ pub(super) async fn failure(response: Response) -> RequestError {
     let status = response.status();
     let is_temporary = is_temporary(&response);
     if status == 401 {
-        return RequestError::Unauthorized;
+        return RequestError::Unauthorized(Challenge::of(&response));
     }
     let body = read("the error", response).await.unwrap_or_default();
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use support::Backoff;
+use url::Origin;
 
 use super::Registry;
 use super::response::RequestError;
@@ -14,12 +15,15 @@ const ATTEMPTS_MAX: u32 = 5;
 const LOOKUP_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 const DOWNLOAD_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
+/// The most hosts that one request may log in to: the registry, and those that it redirects to.
+const LOGINS_MAX: usize = 3;
+
 /// The attempts of one request.
 pub(super) struct Retries {
     pauses: Backoff,
     failures: u32,
-    /// Whether the token was renewed after the last other failure.
-    has_new_token: bool,
+    /// The hosts whose token was renewed after the last other failure.
+    logins: Vec<Origin>,
 }
 
 impl Retries {
@@ -28,7 +32,7 @@ impl Retries {
         Self {
             pauses: LOOKUP_PAUSES,
             failures: 0,
-            has_new_token: false,
+            logins: Vec::new(),
         }
     }
 
@@ -46,11 +50,14 @@ impl Retries {
         registry: &Registry,
         error: RequestError,
     ) -> Result<(), Error> {
-        let needs_token = matches!(error, RequestError::Unauthorized);
-        self.has_new_token = needs_token && !self.has_new_token;
-        if self.has_new_token {
-            return Box::pin(registry.log_in()).await;
+        if let RequestError::Unauthorized(challenge) = &error
+            && self.logins.len() < LOGINS_MAX
+            && !self.logins.contains(&challenge.origin())
+        {
+            self.logins.push(challenge.origin());
+            return Box::pin(registry.log_in(challenge)).await;
         }
+        self.logins.clear();
         self.pause(error.classify()).await
     }
 

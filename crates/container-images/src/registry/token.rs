@@ -4,11 +4,21 @@ use oci_spec::distribution::Reference;
 use reqwest::Response;
 use reqwest::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use serde::Deserialize;
+use url::{Origin, Url};
 
 use super::Credentials;
 use super::client::Client;
-use super::response::{RequestError, is_temporary, read};
+use super::response::{DENIED, RequestError, failure, is_temporary, read};
 use crate::Error;
+
+/// How a host asks its clients to authenticate.
+#[derive(Debug, Clone)]
+pub(super) struct Challenge {
+    /// The URL that responded, after any redirects.
+    url: Url,
+    /// The values of all `WWW-Authenticate` headers.
+    text: String,
+}
 
 /// How requests to a registry are authenticated.
 pub(super) enum Authorization {
@@ -24,59 +34,94 @@ struct Answer {
     access_token: Option<String>,
 }
 
-/// Responds to the registry's authentication challenge. Uses basic authentication if there is no token service.
-pub(super) async fn request(
-    client: &Client,
-    reference: &Reference,
-    credentials: &Credentials,
-) -> Result<Authorization, RequestError> {
-    let http = &client.http;
-    let response = http.get(format!("{}/v2/", client.origin)).send().await?;
-    check_available(&response)?;
-    let Some(challenges) = response.headers().get(WWW_AUTHENTICATE) else {
-        return Ok(Authorization::None);
-    };
-    let challenge = after(challenges.to_str().unwrap_or_default(), "bearer ").unwrap_or_default();
-    let Some(realm) = parameter(challenge, "realm") else {
-        return Ok(match credentials.clone() {
-            Credentials::Password(user, password) => Authorization::Basic(user, password),
-            Credentials::Anonymous | Credentials::IdentityToken(_) => Authorization::None,
-        });
-    };
-    if let (Some(guard), Ok(url)) = (&client.guard, realm.parse()) {
-        guard.check(&url)?;
-    }
-    let scope = format!("repository:{}:pull", reference.repository());
-    let mut fields = vec![("scope", scope.as_str())];
-    if let Some(service) = parameter(challenge, "service") {
-        fields.push(("service", service));
-    }
-    let request = match credentials {
-        Credentials::Anonymous => http.get(realm).query(&fields),
-        Credentials::Password(user, password) => http
-            .get(realm)
-            .query(&fields)
-            .basic_auth(user, Some(password)),
-        Credentials::IdentityToken(token) => {
-            let form = url::form_urlencoded::Serializer::new(String::new())
-                .append_pair("grant_type", "refresh_token")
-                .append_pair("refresh_token", token)
-                .append_pair("client_id", "hearth")
-                .extend_pairs(&fields)
-                .finish();
-            http.post(realm)
-                .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
-                .body(form)
+impl Challenge {
+    pub(super) fn of(response: &Response) -> Self {
+        let values = response.headers().get_all(WWW_AUTHENTICATE).iter();
+        let values: Vec<_> = values.filter_map(|value| value.to_str().ok()).collect();
+        Self {
+            url: response.url().clone(),
+            text: values.join(", "),
         }
-    };
-    let response = request.send().await?;
-    read_token(response).await.map(Authorization::Bearer)
+    }
+
+    /// Asks a registry for its challenge, before any request for the image.
+    pub(super) async fn request(client: &Client) -> Result<Self, RequestError> {
+        let response = client.http.get(client.url("")).send().await?;
+        if is_temporary(&response) {
+            return Err(failure(response).await);
+        }
+        Ok(Self::of(&response))
+    }
+
+    pub(super) fn origin(&self) -> Origin {
+        self.url.origin()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.text.is_empty()
+    }
+
+    /// Gets a token, or uses basic authentication if there is no token service. Only the registry itself can ask for its
+    /// credentials: the login to a host that it redirects to is anonymous.
+    pub(super) async fn respond(
+        &self,
+        client: &Client,
+        reference: &Reference,
+        credentials: &Credentials,
+    ) -> Result<Authorization, RequestError> {
+        let may_use_credentials = !self.is_empty() && self.origin() == client.origin.origin();
+        let credentials = if may_use_credentials {
+            credentials.clone()
+        } else {
+            Credentials::Anonymous
+        };
+        let bearer = after(&self.text, "bearer ").unwrap_or_default();
+        let Some(realm) = parameter(bearer, "realm") else {
+            return Ok(match credentials {
+                Credentials::Password(user, password) => Authorization::Basic(user, password),
+                Credentials::Anonymous | Credentials::IdentityToken(_) => Authorization::None,
+            });
+        };
+        if let (Some(guard), Ok(url)) = (&client.guard, realm.parse()) {
+            guard.check(&url)?;
+        }
+        // A redirect can lead to a repository with another name. The scope of `/v2/` is only a placeholder, as at ghcr.io.
+        let stated = parameter(bearer, "scope").filter(|_| !self.url.path().ends_with("/v2/"));
+        let scope = format!("repository:{}:pull", reference.repository());
+        let mut fields = vec![("scope", stated.unwrap_or(&scope))];
+        fields.extend(parameter(bearer, "service").map(|service| ("service", service)));
+        let http = &client.http;
+        let request = match credentials {
+            Credentials::Anonymous => http.get(realm).query(&fields),
+            Credentials::Password(user, password) => http
+                .get(realm)
+                .query(&fields)
+                .basic_auth(user, Some(password)),
+            Credentials::IdentityToken(token) => {
+                let form = url::form_urlencoded::Serializer::new(String::new())
+                    .append_pair("grant_type", "refresh_token")
+                    .append_pair("refresh_token", &token)
+                    .append_pair("client_id", "hearth")
+                    .extend_pairs(&fields)
+                    .finish();
+                http.post(realm)
+                    .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+                    .body(form)
+            }
+        };
+        let response = request.send().await?;
+        read_token(response).await.map(Authorization::Bearer)
+    }
 }
 
 async fn read_token(response: Response) -> Result<String, RequestError> {
-    check_available(&response)?;
     if !response.status().is_success() {
-        return Err(RequestError::Unauthorized);
+        return Err(match failure(response).await {
+            RequestError::Other(Error::NotFound(why)) => {
+                Error::NotFound(format!("{DENIED}; {why}")).into()
+            }
+            error => error,
+        });
     }
     let malformed = || Error::Unavailable("the registry's token is malformed".into());
     let body = read("the registry's token", response).await?;
@@ -84,15 +129,6 @@ async fn read_token(response: Response) -> Result<String, RequestError> {
     let is_usable = |token: &String| !token.is_empty() && !token.contains(char::is_control);
     let mut tokens = answer.token.into_iter().chain(answer.access_token);
     Ok(tokens.find(is_usable).ok_or_else(malformed)?)
-}
-
-fn check_available(response: &Response) -> Result<(), Error> {
-    if is_temporary(response) {
-        let status = response.status().as_u16();
-        let why = format!("the registry responded with status {status}");
-        return Err(Error::Unavailable(why));
-    }
-    Ok(())
 }
 
 /// A value in `realm="…",service=…`.

@@ -101,6 +101,7 @@ pub(super) async fn connect(
         policy: None,
         certificates_dir: dir.join("certs.d"),
         timeout: Duration::from_secs(30),
+        stall_timeout: Duration::from_mins(1),
     };
     Registry::connect(&format!("{HOST}/app:{tag}"), None, credentials, &options).await
 }

@@ -1,21 +1,36 @@
 //! Manages the uploaded and imported images that the cluster stores.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use accounts::Caller;
+use accounts::audit::AuditOutcome;
 use axum::Extension;
+use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use catalog::{ListedImage, NameOptions};
+use futures_util::future::BoxFuture;
+use futures_util::{Stream, stream};
 use gateway_core::{AuditNote, Error, GatewayState, PathParams, Query, routes};
+use http::header;
 use protocol::Space;
 use protocol::api::Errors;
-use protocol::image::{PullRequest, PulledImage, format_digest, parse_digest};
+use protocol::image::{
+    PullMeter, PullOutput, PullRequest, PulledImage, format_digest, parse_digest,
+};
+use protocol::one_off::json_line;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 
 use super::{JsonLine, no_content_response, read_json};
+
+const JSON_LINES: &str = "application/x-ndjson";
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+type RunningPull = BoxFuture<'static, Result<PulledImage, Error>>;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -122,6 +137,10 @@ async fn put(
 ///
 /// The image can be in a registry, or one that the cluster stores. The space must be allowed to run it. The blobs count
 /// as uploads: create a named image from them, with further layers if you like.
+///
+/// With `Accept: application/x-ndjson`, a download that takes more than a second responds with JSON Lines. It sends
+/// `{"progress": {"bytes": 1, "bytesTotal": 9, "layers": 0, "layersTotal": 2}}` every second, and finally `{"image":
+/// IMAGE}` or `{"error": {"code": "CODE", "message": "TEXT"}}`. Closing the connection cancels the pull.
 #[utoipa::path(
     post,
     operation_id = "pull_image",
@@ -141,14 +160,46 @@ async fn pull(
     note: AuditNote,
     Extension(caller): Extension<Caller>,
     request: Request,
-) -> Result<JsonLine<PulledImage>, Error> {
+) -> Result<Response, Error> {
     let space = parse_space(&space)?;
+    let accepted = request.headers().get(header::ACCEPT);
+    let accepted = accepted.and_then(|value| value.to_str().ok());
+    let wants_progress = accepted.is_some_and(|types| types.contains(JSON_LINES));
     let request: PullRequest = read_json(&shared, request, r#"{"image": "NAME:TAG"}"#).await?;
     note.target(&request.image);
     let catalog = shared.catalog().on_behalf_of(&caller);
-    let pulled = Box::pin(catalog.images().pull(&space, &request)).await?;
-    tracing::info!(%space, image = request.image, digest = pulled.digest, "image pulled");
-    Ok(JsonLine(pulled))
+    let meter = Arc::new(PullMeter::default());
+    let updated = Arc::clone(&meter);
+    let mut running: RunningPull = Box::pin(async move {
+        let pulled = Box::pin(catalog.images().pull(&space, &request, &updated)).await?;
+        tracing::info!(%space, image = request.image, digest = pulled.digest, "image pulled");
+        Ok(pulled)
+    });
+    // Errors from before the download keep their status.
+    while !wants_progress || meter.lock().layers_total == 0 {
+        if let Ok(pulled) = timeout(PROGRESS_INTERVAL, &mut running).await {
+            return Ok(JsonLine(pulled?).into_response());
+        }
+    }
+    note.outcome(AuditOutcome::Accepted);
+    let lines = Body::from_stream(progress_lines(running, meter));
+    Ok(([(header::CONTENT_TYPE, JSON_LINES)], lines).into_response())
+}
+
+fn progress_lines(
+    running: RunningPull,
+    meter: Arc<PullMeter>,
+) -> impl Stream<Item = Result<Bytes, !>> {
+    stream::unfold(Some((running, meter)), |state| async move {
+        let (mut running, meter) = state?;
+        let output = match timeout(PROGRESS_INTERVAL, &mut running).await {
+            Ok(Ok(pulled)) => PullOutput::Image(pulled),
+            Ok(Err(error)) => PullOutput::Error(error.into_failure()),
+            Err(_) => PullOutput::Progress(*meter.lock()),
+        };
+        let goes_on = matches!(output, PullOutput::Progress(_));
+        Some((Ok(json_line(&output)), goes_on.then_some((running, meter))))
+    })
 }
 
 /// List the images of a space, and the imported ones if it may use them.
@@ -245,4 +296,34 @@ fn shown(listed: Vec<ListedImage>) -> JsonLine<StoredImages> {
 pub(super) fn parse_space(text: &str) -> Result<Space, Error> {
     text.parse::<Space>()
         .map_err(|error| Error::invalid(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::TryStreamExt;
+    use serde_json::Value;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pull_reports_its_progress_every_second_and_then_its_error() {
+        let meter = Arc::new(PullMeter::default());
+        let updated = Arc::clone(&meter);
+        let running = Box::pin(async move {
+            for _ in 0..3 {
+                updated.lock().bytes += 10;
+                tokio::time::sleep(Duration::from_millis(900)).await;
+            }
+            Err(Error::invalid("the layer is broken"))
+        });
+        let lines: Vec<Bytes> = progress_lines(running, meter).try_collect().await.unwrap();
+        let lines = lines
+            .iter()
+            .map(|line| serde_json::from_slice(line).unwrap());
+        let lines: Vec<Value> = lines.collect();
+        assert_eq!(lines.len(), 3, "{lines:?}");
+        assert_eq!(lines[0]["progress"]["bytes"], 20);
+        assert_eq!(lines[1]["progress"]["bytes"], 30);
+        assert_eq!(lines[2]["error"]["message"], "the layer is broken");
+    }
 }

@@ -1,13 +1,17 @@
 //! The node's own requests to registries, for both runtimes.
 
 use std::io;
+use std::sync::OnceLock;
+use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use config::settings::DockerSettings;
+use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use images::{Credentials, Registry, RegistryOptions, RemoteImage};
 use protocol::Failure;
-use protocol::image::{ImagePull, declared_volumes};
+use protocol::image::{ImagePull, PullMeter, declared_volumes};
 use protocol::package::Digest;
 use tokio::time::timeout;
 
@@ -20,6 +24,9 @@ use crate::Error;
 /// Where Docker looks for the certificate authorities of registries.
 const CERTIFICATES_DIR: &str = "/etc/docker/certs.d";
 
+/// Bounds a pull that keeps making progress, so that a registry which sends very slowly cannot keep its transfer slot.
+pub(crate) const PULL_TIME_MAX: Duration = Duration::from_hours(1);
+
 /// How the node's own client reaches registries.
 pub(crate) fn registry_options(setup: &Setup) -> RegistryOptions {
     RegistryOptions {
@@ -28,6 +35,7 @@ pub(crate) fn registry_options(setup: &Setup) -> RegistryOptions {
         policy: setup.outbound.clone(),
         certificates_dir: CERTIFICATES_DIR.into(),
         timeout: setup.settings.resolve_timeout,
+        stall_timeout: setup.settings.pull_timeout,
     }
 }
 
@@ -127,24 +135,50 @@ pub(crate) async fn pull_into_space(setup: &Setup, pull: ImagePull<'_>) -> Resul
         .packages
         .as_ref()
         .ok_or_else(|| failure(unavailable(image, "this node stores no images")))?;
+    let unread = PullMeter::default();
+    let meter = pull.meter.unwrap_or(&unread);
     let copy = async {
         let remote = Box::pin(open(setup, pull)).await.map_err(failure)?;
-        let layer = |index: usize| remote.layer(index).map_err(io::Error::other).boxed();
+        let download_error = OnceLock::new();
+        let layer = |index: usize| {
+            let chunks = metered(remote.layer(index), remote.layer_bytes(index), meter);
+            let keep_error = |error: images::Error| {
+                let why = format!("{error}; another attempt skips the layers that are complete");
+                download_error.get_or_init(|| unavailable(image, why));
+                io::Error::other(error)
+            };
+            chunks.map_err(keep_error).boxed()
+        };
         let received =
             packages.receive_image(pull.space, remote.configuration.clone().into(), &layer);
-        Box::pin(received)
-            .await
-            .map_err(|error| Failure::from(&error))
+        let received = Box::pin(received).await;
+        // The blob store would blame the body of an upload.
+        received.map_err(|error| {
+            download_error
+                .get()
+                .map_or_else(|| Failure::from(&error), Failure::from)
+        })
     };
-    let limit = setup.settings.pull_timeout;
-    let copied = timeout(limit, Box::pin(copy)).await.unwrap_or_else(|_| {
-        Err(failure(unavailable(
-            image,
-            format!("the download took longer than {limit:?} (docker.pull_timeout)"),
-        )))
-    });
+    let copied = Box::pin(copy).await;
     count_pull(copied.is_ok());
     copied
+}
+
+/// Adds a layer to the totals of a pull, and counts its chunks as they arrive.
+fn metered<'a>(
+    chunks: BoxStream<'a, Result<Bytes, images::Error>>,
+    bytes: u64,
+    meter: &'a PullMeter,
+) -> BoxStream<'a, Result<Bytes, images::Error>> {
+    let mut progress = meter.lock();
+    progress.layers_total += 1;
+    progress.bytes_total = progress.bytes_total.saturating_add(bytes);
+    let end = stream::poll_fn(move |_| {
+        meter.lock().layers += 1;
+        Poll::Ready(None)
+    });
+    let counted = chunks.inspect_ok(move |chunk| meter.lock().bytes += chunk.len() as u64);
+    counted.chain(end).boxed()
 }
 
 pub(crate) fn no_answer(limit: Duration) -> images::Error {
@@ -190,10 +224,26 @@ mod tests {
             policy: None,
             certificates_dir: CERTIFICATES_DIR.into(),
             timeout: DockerSettings::default().resolve_timeout,
+            stall_timeout: DockerSettings::default().pull_timeout,
         };
         let began = Instant::now();
         let resolved = Box::pin(resolve_public(&options, &image, None::<Ready<_>>)).await;
         assert_matches!(resolved, Err(Error::ImageUnavailable { .. }));
         assert_eq!(began.elapsed().as_secs(), 10);
+    }
+
+    #[tokio::test]
+    async fn totals_are_known_before_the_first_layer_arrives() {
+        let meter = PullMeter::default();
+        let counts = || {
+            let now = *meter.lock();
+            (now.bytes, now.bytes_total, now.layers, now.layers_total)
+        };
+        let chunks = || stream::iter(["ab", "c"].map(|chunk| Ok(Bytes::from(chunk)))).boxed();
+        let first = metered(chunks(), 3, &meter);
+        let _second = metered(chunks(), 3, &meter);
+        assert_eq!(counts(), (0, 6, 0, 2));
+        assert_eq!(first.count().await, 2);
+        assert_eq!(counts(), (3, 6, 1, 2));
     }
 }

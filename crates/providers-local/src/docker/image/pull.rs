@@ -3,11 +3,12 @@
 use bollard::query_parameters::CreateImageOptionsBuilder;
 use config::settings::DockerSettings;
 use futures_util::StreamExt;
+use tokio::time::timeout;
 
 use crate::Error;
 use crate::containers::credentials::credentials;
 use crate::containers::reference::Reference;
-use crate::containers::registry::count_pull;
+use crate::containers::registry::{PULL_TIME_MAX, count_pull};
 use crate::docker::engine::{CallError, Engine};
 use crate::docker::fault;
 
@@ -71,19 +72,20 @@ pub(crate) async fn pull(
         .tag(tag)
         .build();
     let credentials = credentials(settings, &reference).await?.map(Into::into);
+    let limit = settings.pull_timeout;
+    let stalled = move |_| {
+        let why = format!("the engine reported no progress for {limit:?} (docker.pull_timeout)");
+        std::io::Error::other(why)
+    };
     let pulled = engine
-        .transfer(
-            settings.pull_timeout,
-            "pulling an image",
-            |client| async move {
-                let mut progress =
-                    std::pin::pin!(client.create_image(Some(options), None, credentials));
-                while let Some(step) = progress.next().await {
-                    step?;
-                }
-                Ok(())
-            },
-        )
+        .transfer(PULL_TIME_MAX, "pulling an image", |client| async move {
+            let mut progress =
+                std::pin::pin!(client.create_image(Some(options), None, credentials));
+            while let Some(step) = timeout(limit, progress.next()).await.map_err(stalled)? {
+                step?;
+            }
+            Ok(())
+        })
         .await;
     count_pull(pulled.is_ok());
     match pulled {

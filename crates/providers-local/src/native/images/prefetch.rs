@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Images;
 use crate::containers::disk::{self, IDLE_IMAGES_FACTOR, IMAGE_IDLE_TIME};
+use crate::containers::registry::PULL_TIME_MAX;
 
 /// The pauses between fetches of one image, whether they failed or the image was evicted since.
 const PAUSES: Backoff = Backoff::capped(Duration::from_secs(30), IMAGE_IDLE_TIME);
@@ -53,7 +54,7 @@ impl Images {
                 fetched.map_err(|error| error.to_string())
             }
             () = self.wait_for_disk_shortage() => Err("the disk has too little free space".to_owned()),
-            () = sleep(settings.pull_timeout) => Err("it took longer than docker.pull_timeout".to_owned()),
+            () = sleep(PULL_TIME_MAX) => Err(format!("it took longer than {PULL_TIME_MAX:?}")),
         };
         match &fetched {
             Ok(_) => tracing::info!(%space, image, "image prefetched"),

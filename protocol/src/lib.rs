@@ -61,6 +61,7 @@ pub mod subscription;
 pub mod text;
 pub mod time;
 pub mod trust_rule;
+pub mod tunnel;
 pub mod version;
 pub mod volume;
 pub mod workflow;

@@ -17,7 +17,7 @@ use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http1::boxed;
 use http1::server::{FieldLines, Incoming};
-use protocol::{ErrorCode, InvocationId};
+use protocol::{ErrorCode, InvocationId, tunnel};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
@@ -288,6 +288,7 @@ impl Surface {
             return Some(service.answer(id));
         }
         let answered = match unserved_upgrade(fields) {
+            Some(tunnel::UPGRADE_PROTOCOL) if self.listener == Listener::Config => return None,
             Some(protocol) => Err(Error::upgrade(protocol)),
             None if self.listener != Listener::Events => return None,
             None if !webhook::is_handshake(&parts.method, fields) => return None,

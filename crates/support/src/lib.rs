@@ -23,6 +23,7 @@ pub mod socket_diagnostics;
 pub mod terminal;
 pub mod testing;
 pub mod tls;
+pub mod tunnel;
 
 pub use backoff::{Backoff, with_jitter};
 pub use disk::Disk;

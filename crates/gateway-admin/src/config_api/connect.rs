@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use accounts::Caller;
 use accounts::audit::AuditOutcome;
@@ -11,30 +10,45 @@ use axum::Extension;
 use axum::body::{Body, BodyDataStream, Bytes};
 use axum::extract::{Request, State};
 use axum::response::Response;
-use bytes::BytesMut;
+use futures_util::future::try_join;
 use futures_util::{TryStreamExt, stream};
+use gateway_core::revocation::Interactive;
 use gateway_core::{AuditNote, Error, GatewayState, PathParams};
+use http::{HeaderValue, StatusCode, header};
 use protocol::api::Errors;
-use protocol::one_off::{
-    CommandExit, ConnectRequest, DURATION_MAX, JsonLines, RunInput, RunOutput, json_line,
-};
+use protocol::one_off::{ConnectRequest, DURATION_MAX};
+use protocol::tunnel::{DATA_BYTES_MAX, Decoder, Encoding, Message, UPGRADE_PROTOCOL};
 use protocol::{Component, Effect, ErrorCode, Failure, Function, FunctionId, Space};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use support::tunnel::{KEEP_ALIVE_INTERVAL, read_message};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::run::{find_in_service, interactive_response, read_first_line};
 
-/// The most bytes in one line. Their base64 must fit into `LINE_BYTES_MAX`.
-const PIECE_BYTES: usize = 64 * 1024;
-/// After this much silence, an empty line keeps proxies from closing the connection.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// What the client sends after its first line.
+struct Input {
+    encoding: Encoding,
+    /// The bytes that arrived with the first line.
+    start: Bytes,
+    body: BodyDataStream,
+}
+
+/// The messages for the client.
+struct Output {
+    encoding: Encoding,
+    sender: mpsc::Sender<Bytes>,
+}
 
 /// Connect to a private port of the live version.
 ///
 /// The request and response are JSON Lines, as for a command. After the first line, `stdin` lines carry the bytes for the
 /// function, and `stdout` lines its bytes. The end of the request closes the client's direction. The last line is `exit` if
 /// the function closed the connection, and `error` if it broke.
+///
+/// An HTTP/1.1 request with `Connection: upgrade`, `Upgrade: hearth-tunnel` and a `Content-Length` gets 101 instead, and both
+/// sides then send binary frames: one byte for the kind, a 32-bit big-endian length of at most 65,536, and that many bytes.
+/// Kind 0 is data, 1 closes the sender's direction, and 2 is the text of an error.
 #[utoipa::path(
     post,
     operation_id = "connect_to_port",
@@ -43,6 +57,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
     params(("space" = Space, Path, description = "The space"), ("id" = FunctionId, Path, description = "The function's id")),
     request_body(content = ConnectRequest, description = "The first line"),
     responses(
+        (status = 101, description = "The connection continues with binary frames"),
         (status = 200, description = "The function's bytes", content_type = "application/x-ndjson", body = String),
         (status = 400, description = "The first line is not valid, or the port is not a private port", body = Errors),
         (status = 404, description = "There is no such function", body = Errors),
@@ -56,8 +71,10 @@ pub(super) async fn connect(
     Extension(caller): Extension<Caller>,
     request: Request,
 ) -> Result<Response, Error> {
+    let is_upgrade = is_upgrade(&request);
     let mut body = request.into_body().into_data_stream();
-    let (ConnectRequest { port }, rest) = read_first_line(&mut body, r#"{"port": NUMBER}"#).await?;
+    let (ConnectRequest { port }, start) =
+        read_first_line(&mut body, r#"{"port": NUMBER}"#).await?;
     note.detail("port", port);
     let function = find_in_service(&shared, &caller, &space, &id)?;
     check_port(&function, port)?;
@@ -76,27 +93,52 @@ pub(super) async fn connect(
     })?;
     note.outcome(AuditOutcome::Accepted);
 
-    let (sender, mut receiver) = mpsc::channel(1);
-    let closing = shared.closing.clone();
-    shared.tasks.spawn(async move {
-let last = tokio::select! {
-    outcome = timeout(DURATION_MAX, Box::pin(relay(tunnel, rest, body, &sender))) => match outcome {
-        Ok(Ok(())) => RunOutput::Exit(CommandExit { code: 0, reason: None }),
-        Ok(Err(error)) => RunOutput::Error(format!("the connection broke: {error}")),
-        Err(_) => RunOutput::Error("the connection was open for 24 hours, the limit".to_owned()),
-    },
-    () = closing.cancelled() => RunOutput::Error("the node is stopping".to_owned()),
-    () = sender.closed() => return,
-};
-let _ = timeout(KEEP_ALIVE_INTERVAL, sender.send(json_line(&last))).await; });
-    let lines = stream::poll_fn(move |context| {
-        receiver.poll_recv(context).map(|line| line.map(Ok::<_, !>))
-    });
-    Ok(interactive_response(
-        shared,
-        function,
-        Body::from_stream(lines),
-    ))
+    if !is_upgrade {
+        let input = Input {
+            encoding: Encoding::RequestLines,
+            start,
+            body,
+        };
+        let lines = spawn_relay(&shared, tunnel, input, Encoding::ResponseLines);
+        return Ok(interactive_response(shared, function, lines));
+    }
+    let (handover, incoming) = http1::server::Tunnel::new();
+    let input = Input {
+        encoding: Encoding::Frames,
+        start,
+        body: Body::new(incoming).into_data_stream(),
+    };
+    let frames = spawn_relay(&shared, tunnel, input, Encoding::Frames);
+    let response = interactive_response(shared, function, frames);
+    Ok(switch_protocols(response, handover))
+}
+
+/// The end of a chunked body could be mistaken for frames, so such a request is served without an upgrade.
+fn is_upgrade(request: &Request) -> bool {
+    let fields = request.headers();
+    let lists = |name: header::HeaderName, option: &str| {
+        let value = fields.get(name).and_then(|value| value.to_str().ok());
+        let mut listed = value.unwrap_or_default().split(',');
+        listed.any(|listed| listed.trim().eq_ignore_ascii_case(option))
+    };
+    lists(header::UPGRADE, UPGRADE_PROTOCOL)
+        && lists(header::CONNECTION, "upgrade")
+        && request.version() == http::Version::HTTP_11
+        && fields.contains_key(header::CONTENT_LENGTH)
+}
+
+fn switch_protocols(mut response: Response, handover: http1::server::Tunnel) -> Response {
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let fields = response.headers_mut();
+    fields.remove(header::CONTENT_TYPE);
+    fields.insert(header::UPGRADE, HeaderValue::from_static(UPGRADE_PROTOCOL));
+    let extensions = response.extensions_mut();
+    extensions.insert(handover);
+    if let Some(interactive) = extensions.get_mut::<Interactive>() {
+        interactive.last_piece =
+            |failure| Encoding::Frames.encode(Message::Error(failure.to_string()));
+    }
+    response
 }
 
 fn check_port(function: &Function, port: u16) -> Result<(), Error> {
@@ -120,58 +162,90 @@ fn check_port(function: &Function, port: u16) -> Result<(), Error> {
     )))
 }
 
-/// Relays until the function closes its direction, or either side breaks.
-async fn relay(
-    tunnel: Tunnel,
-    rest: Bytes,
-    body: BodyDataStream,
-    output: &mpsc::Sender<Bytes>,
-) -> io::Result<()> {
-    let (near, mut far) = tokio::io::duplex(PIECE_BYTES);
+/// Relays in a task of its own, and returns the encoded messages for the client. Dropping them resets the connection.
+fn spawn_relay(shared: &GatewayState, tunnel: Tunnel, input: Input, encoding: Encoding) -> Body {
+    let (sender, mut receiver) = mpsc::channel(1);
+    let output = Output { encoding, sender };
+    let closing = shared.closing.clone();
+    shared.tasks.spawn(async move {
+        let relaying = timeout(DURATION_MAX, Box::pin(relay(tunnel, input, &output)));
+        let why = tokio::select! {
+            outcome = relaying => match outcome {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => format!("the connection broke: {error}"),
+                Err(_) => "the connection was open for 24 hours, the limit".to_owned(),
+            },
+            () = closing.cancelled() => "the node is stopping".to_owned(),
+            () = output.sender.closed() => return,
+        };
+        let _ = timeout(KEEP_ALIVE_INTERVAL, output.send(Message::Error(why))).await;
+    });
+    Body::from_stream(stream::poll_fn(move |context| {
+        let next = receiver.poll_recv(context);
+        next.map(|piece| piece.map(Ok::<_, !>))
+    }))
+}
+
+/// Relays until both sides have closed their direction, or either breaks. A response in lines ends with the function's
+/// direction.
+async fn relay(tunnel: Tunnel, input: Input, output: &Output) -> io::Result<()> {
+    let (near, mut far) = tokio::io::duplex(DATA_BYTES_MAX);
     let (from_function, to_function) = tokio::io::split(near);
+    // `far` outlives a broken relay, so that the output never mistakes that for its end.
+    let relaying = tunnel.relay(&mut far);
+    let reading = output.read_from(from_function);
+    let finished = async {
+        if output.encoding == Encoding::Frames {
+            return try_join(relaying, reading).await.map(drop);
+        }
+        tokio::select! {
+            biased;
+            Err(error) = relaying => Err(error),
+            outcome = reading => outcome,
+        }
+    };
     tokio::select! {
         biased;
-        // `far` outlives a broken relay, so that the output never mistakes that for its end.
-        Err(error) = tunnel.relay(&mut far) => Err(error),
-        Err(error) = write_input(rest, body, to_function) => Err(error),
-        outcome = read_output(from_function, output) => outcome,
+        Err(error) = input.write_to(to_function) => Err(error),
+        outcome = finished => outcome,
     }
 }
 
-async fn write_input(
-    rest: Bytes,
-    mut body: BodyDataStream,
-    mut function: impl AsyncWrite + Unpin,
-) -> io::Result<()> {
-    let mut lines = JsonLines::default();
-    lines.push(&rest);
-    loop {
-        while let Some(line) = lines.take().map_err(io::Error::other)? {
-            if let RunInput::Stdin(bytes) = line {
-                function.write_all(&bytes).await?;
+impl Input {
+    /// Passes on the client's bytes, and the end of its direction.
+    async fn write_to(mut self, mut function: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let mut decoder = Decoder::new(self.encoding);
+        decoder.push(&self.start);
+        loop {
+            match decoder.take().map_err(io::Error::other)? {
+                Some(Message::Data(bytes)) => function.write_all(&bytes).await?,
+                Some(Message::Eof) => return function.shutdown().await,
+                Some(Message::Error(why)) => return Err(io::Error::other(why)),
+                None => match self.body.try_next().await.map_err(io::Error::other)? {
+                    Some(piece) => decoder.push(&piece),
+                    None if self.encoding == Encoding::Frames => {
+                        return Err(io::ErrorKind::UnexpectedEof.into());
+                    }
+                    None => return function.shutdown().await,
+                },
             }
         }
-        match body.try_next().await.map_err(io::Error::other)? {
-            Some(piece) => lines.push(&piece),
-            None => return function.shutdown().await,
-        }
     }
 }
 
-async fn read_output(
-    mut function: impl AsyncRead + Unpin,
-    output: &mpsc::Sender<Bytes>,
-) -> io::Result<()> {
-    let mut buffer = BytesMut::with_capacity(PIECE_BYTES);
-    loop {
-        let mut piece = (&mut function).take(PIECE_BYTES as u64);
-        buffer.reserve(PIECE_BYTES);
-        let line = match timeout(KEEP_ALIVE_INTERVAL, piece.read_buf(&mut buffer)).await {
-            Ok(Ok(0)) => return Ok(()),
-            Ok(Ok(_)) => json_line(&RunOutput::Stdout(buffer.split().freeze())),
-            Ok(Err(error)) => return Err(error),
-            Err(_) => Bytes::from_static(b"\n"),
-        };
-        output.send(line).await.map_err(io::Error::other)?;
+impl Output {
+    /// Passes on the function's bytes, and the end of its direction.
+    async fn read_from(&self, mut function: impl AsyncRead + Unpin) -> io::Result<()> {
+        loop {
+            match read_message(&mut function).await? {
+                Message::Eof => return self.send(Message::Eof).await,
+                message => self.send(message).await?,
+            }
+        }
+    }
+
+    async fn send(&self, message: Message) -> io::Result<()> {
+        let sent = self.sender.send(self.encoding.encode(message)).await;
+        sent.map_err(io::Error::other)
     }
 }

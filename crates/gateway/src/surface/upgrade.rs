@@ -1,4 +1,4 @@
-//! Protocol upgrades. Only WebSocket is supported, on domains and plain URLs.
+//! Protocol upgrades. Domains and plain URLs support WebSocket, and the config API supports the protocol of `hearth proxy`.
 
 use http::{HeaderMap, header};
 

@@ -8,6 +8,7 @@
 //! - no instance starts while another one still serves from its disk, or on a node without that disk.
 
 mod application;
+mod builds;
 mod cluster;
 mod commands;
 mod link;

@@ -21,6 +21,7 @@ use crate::unused::UnusedSince;
 
 mod code;
 mod jobs;
+mod steps;
 mod stored_images;
 
 /// What one node reaches. A peer that is `None` counts as alive, but does not answer.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use config::Settings;
+use providers::fake::FakeProvider;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use store::{FaultyStore, MemoryStore};
@@ -169,6 +170,11 @@ impl Cluster {
         for machine in &self.machines {
             machine.store.is_down.store(is_down, Ordering::SeqCst);
         }
+    }
+
+    /// Lets a node run build steps, and returns their script.
+    pub(super) fn enable_builds(&self, node: usize) -> FakeProvider {
+        self.machines[node].runtime.enable_builds()
     }
 
     pub(super) fn handlers(&self, node: usize) -> &peer_requests::Handlers {

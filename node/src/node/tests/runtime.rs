@@ -8,13 +8,15 @@ use std::time::Duration;
 use actors::Invoker;
 use anyhow::ensure;
 use boxed_async::boxed_async;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use protocol::function::EventFormat;
 use protocol::invocation::Body;
 use protocol::{DiskId, Function, Generation, InstanceId, Invocation, Phases, Reply, Volume};
+use providers::fake::FakeProvider;
 use providers::{
-    DiskArchive, DiskSnapshot, DiskStatus, Disks, Error, FoundInstance, Invoke, Launch, LaunchSpec,
-    LaunchedInstance, ProviderEvent, VolumeMount,
+    BuildStep, DiskArchive, DiskSnapshot, DiskStatus, Disks, Error, FoundInstance, Invoke, Launch,
+    LaunchSpec, LaunchedInstance, ProviderEvent, StepOutcome, VolumeMount,
 };
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -262,6 +264,8 @@ struct Host {
     watcher: Option<mpsc::Sender<ProviderEvent>>,
     /// Makes the nested calls of instances.
     invoker: Option<Invoker>,
+    /// Runs build steps. Without it, the runtime is like an engine.
+    builder: Option<FakeProvider>,
     is_dead: bool,
 }
 
@@ -272,6 +276,7 @@ impl FakeRuntime {
             volumes: Vec::new(),
             watcher: None,
             invoker: None,
+            builder: None,
             is_dead: false,
         };
         Self {
@@ -289,6 +294,12 @@ impl FakeRuntime {
 
     pub(super) fn invoker(&self) -> Invoker {
         self.host.lock().invoker.clone().unwrap()
+    }
+
+    pub(super) fn enable_builds(&self) -> FakeProvider {
+        let builder = FakeProvider::new(Generation(0));
+        self.host.lock().builder = Some(builder.clone());
+        builder
     }
 
     pub(super) fn instances(&self) -> &Instances {
@@ -410,6 +421,22 @@ impl Launch for FakeRuntime {
         sleep(self.instances.stop_time(id)).await;
         self.instances.set_phase(id, Phase::Exited);
         Ok(())
+    }
+
+    fn can_build(&self) -> bool {
+        self.host.lock().builder.is_some()
+    }
+
+    async fn build_step(
+        &self,
+        step: BuildStep,
+        output: mpsc::Sender<Bytes>,
+    ) -> Result<StepOutcome, Error> {
+        let builder = self.host.lock().builder.clone();
+        builder
+            .ok_or_else(unsupported)?
+            .build_step(step, output)
+            .await
     }
 
     fn disks(&self) -> Option<Arc<dyn Disks>> {

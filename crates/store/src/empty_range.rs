@@ -74,7 +74,10 @@ impl EmptyRange {
     /// Ignores errors, because the caller's own read reports them.
     async fn watch_if_empty(&self, store: &dyn Store, end: String) -> Option<(String, Watch)> {
         let revision = store.revision().await.ok()?;
-        let first = store.list_range(self.prefix, (None, &end), 1).await.ok()?;
+        let first = store
+            .list_range(self.prefix, (None, end.as_str()), 1)
+            .await
+            .ok()?;
         first
             .is_empty()
             .then(|| (end, store.watch(self.prefix, revision)))

@@ -131,7 +131,7 @@ impl TimeScan {
             Some(slice) => {
                 let end = key_after(&slice.space_prefix, slice.accepted_ms.start);
                 store
-                    .list_range(EXECUTIONS, (after, &end), self.page_len)
+                    .list_range(EXECUTIONS, (after, end.as_str()), self.page_len)
                     .await?
             }
             None => store.list_page(EXECUTIONS, after, self.page_len).await?,

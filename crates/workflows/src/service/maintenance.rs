@@ -71,6 +71,7 @@ impl Workflows {
             if !self.usage.spaces().is_empty() || !stored_usage.is_empty(store).await {
                 self.usage.exchange(store).await?;
             }
+            self.usage.export();
             Ok(())
         });
         let room = async {

@@ -127,8 +127,12 @@ impl Usage {
             .iter()
             .for_each(|(space, change)| known.add(space, *change));
         known.unsent = unsent;
-        metrics::gauge!("hearth_workflow_store_bytes").set(known.total as f64);
         Ok(())
+    }
+
+    /// Sets the gauge of the total.
+    pub(super) fn export(&self) {
+        metrics::gauge!("hearth_workflow_store_bytes").set(self.known.lock().total as f64);
     }
 
     fn admit(&self, space: &Space, percent: u64, consequence: &str) -> Result<(), Error> {

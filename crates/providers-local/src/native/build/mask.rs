@@ -7,8 +7,10 @@ const MASK: &[u8] = b"***";
 const LINE_BYTES_MIN: usize = 4;
 /// Longer lines are masked in parts. This limits how much output is held back and searched again.
 const LINE_BYTES_MAX: usize = 256;
+/// A word of this length that contains a digit is probably a token, such as the one in an `.npmrc` file or a URL.
+const TOKEN_BYTES_MIN: usize = 12;
 
-/// Masks each line of each secret, also if it arrives in several pieces.
+/// Masks each line of each secret, and the tokens within it, also if they arrive in several pieces.
 #[derive(Debug, Clone)]
 pub(super) struct Masker {
     lines: AhoCorasick,
@@ -21,7 +23,13 @@ impl Masker {
         let lines = secrets.map(<[u8]>::trim_ascii).flat_map(|secret| {
             let bytes_min = secret.len().clamp(1, LINE_BYTES_MIN);
             let lines = secret.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-            let parts = lines.flat_map(|line| line.chunks(LINE_BYTES_MAX));
+            let words = secret.split(|byte| b" \t\r\n=:@\"'<>".contains(byte));
+            let tokens = words.filter(|word| {
+                word.len() >= TOKEN_BYTES_MIN && word.iter().any(u8::is_ascii_digit)
+            });
+            let parts = lines
+                .chain(tokens)
+                .flat_map(|text| text.chunks(LINE_BYTES_MAX));
             parts.filter(move |part| part.len() >= bytes_min)
         });
         let mut builder = AhoCorasick::builder();
@@ -79,6 +87,11 @@ mod tests {
             (&["ab"], "aab b", "a*** b"),
             (&["token", "token-2"], "token-2 token-", "*** ***-"),
             (&[long.as_str()], long.as_str(), "******"),
+            (
+                &["url = https://user:pypi-0123456789@host"],
+                "user:pypi-0123456789@",
+                "user:***@",
+            ),
             (&[json], json, "{\r\n  ***\r\n}\r\n"),
         ] {
             for piece_len in 1..=output.len() {

@@ -1,5 +1,6 @@
 //! Applications on three nodes with auth, as users deploy them with the `hearth` command.
 
+mod builds;
 mod releases;
 mod shop;
 mod visitors;

@@ -222,25 +222,23 @@ impl Capacity {
         key: InstanceKey,
         now: Instant,
     ) -> bool {
-        if self.budget.building_spaces().is_empty() {
+        if self.budget.building_spaces().is_empty() || self.is_too_large(inventory, key) {
             return false;
         }
-        let Some(shortage) = self.shortage(inventory, key) else {
-            return false;
-        };
         let unused = self.unused_candidates(inventory, key);
-        let sizes =
-            (unused.iter()).map(|candidate| Resources::of_instance(candidate.instance.memory_mb));
-        let lacking = sizes.fold(shortage, Resources::minus);
+        let lacking = lacking(&unused, self.shortage(inventory, key));
         lacking != Resources::default()
             && !inventory.stops.frees_capacity_soon(now)
             && self.budget.preempt_build(lacking.memory_mb)
     }
 
-    /// The idle instances of functions that are not in regular use.
+    /// The sleeping instances, and the idle ones of functions that are not in regular use.
     fn unused_candidates(&self, inventory: &Inventory, for_key: InstanceKey) -> Vec<Candidate> {
-        let mut candidates = self.candidates(inventory, for_key);
-        candidates.retain(|candidate| !inventory.pools[candidate.key].demand().is_in_regular_use());
+        let mut candidates = self.candidates(inventory, Some(for_key));
+        candidates.retain(|candidate| {
+            candidate.instance.is_asleep
+                || !inventory.pools[candidate.key].demand().is_in_regular_use()
+        });
         candidates
     }
 
@@ -265,13 +263,13 @@ impl Capacity {
         if inventory.stops.frees_capacity_soon(now) {
             return Vec::new();
         }
-        if kind == OneOffKind::Build {
-            return victims(self.unused_candidates(inventory, key), shortage);
-        }
-        let candidates = self.candidates(inventory, Some(key));
-        if inventory.stops.frees_capacity_soon(now)
-            || lacking(&candidates, shortage) != Resources::default()
-        {
+        let is_build = kind == OneOffKind::Build;
+        let candidates = if is_build {
+            self.unused_candidates(inventory, key)
+        } else {
+            self.candidates(inventory, Some(key))
+        };
+        if !is_build && lacking(&candidates, shortage) != Resources::default() {
             return Vec::new();
         }
         shrink_one(&candidates, shortage).unwrap_or_else(|| victims(candidates, shortage))

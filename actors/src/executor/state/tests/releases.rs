@@ -13,7 +13,8 @@ async fn checked_instance_stays_until_the_alias_of_its_release_can_have_arrived(
     fixture.state.inventory.pools[record.key].drain_idle(
         Role::Candidate,
         0,
-        &Turn::new(now, &NOT_HOME),
+        Duration::ZERO,
+        &mut Turn::new(now, &NOT_HOME),
     );
     for (seconds, expected) in [(5, 0), (11, 1)] {
         let actions = fixture.sweep_at(now + Duration::from_secs(seconds), &NOT_HOME);

@@ -46,6 +46,11 @@ pub(crate) fn function(id: &str, more: &Value) -> Function {
     serde_json::from_value(record).unwrap()
 }
 
+/// The fields of a container for [`function`].
+pub(crate) fn container(memory_mb: u32, scaling: &Value) -> Value {
+    json!({"type": "container", "provider": {"image": "site"}, "limits": {"memoryMb": memory_mb}, "scaling": scaling})
+}
+
 pub(crate) fn registered(id: &str, more: &Value) -> Arc<RegisteredFunction> {
     let function = Arc::new(function(id, more));
     Arc::new(RegisteredFunction {
@@ -181,6 +186,21 @@ impl TestNode {
         Self::start_on(provider, change).await
     }
 
+    /// A node whose provider runs containers instead of processes. They use `sleeping_mb` while they sleep.
+    pub(crate) async fn start_with_containers(sleeping_mb: u64) -> Self {
+        let node = Self::start_with(|settings| {
+            settings.process.allow = false;
+            settings.executor.sleep_max = Duration::from_mins(20);
+        })
+        .await;
+        node.provider.set_freezer(providers::fake::FreezerScript {
+            sleeping_bytes: Some(sleeping_mb << 20),
+            resident_bytes: Some(1 << 20),
+            ..Default::default()
+        });
+        node
+    }
+
     pub(crate) async fn start_on(
         provider: FakeProvider,
         change: impl FnOnce(&mut Settings),
@@ -205,6 +225,7 @@ impl TestNode {
         let heartbeats = watch::Sender::default();
         let meter = Arc::new(FakeMeter::default());
         meter.0.lock().processors = cpus;
+        let launch: Arc<dyn providers::Launch> = Arc::new(provider.clone());
         let parts = supervisor::SupervisorArgs {
             node_id: node_id("n1"),
             generation: Generation(2),
@@ -213,8 +234,8 @@ impl TestNode {
             store: Arc::clone(&store) as Arc<dyn Store>,
             vault: catalog::testing::vault(&(Arc::clone(&store) as Arc<dyn Store>)),
             launchers: Launchers {
-                container: None,
-                process: Some(Arc::new(provider.clone())),
+                container: (!settings.process.allow).then(|| Arc::clone(&launch)),
+                process: settings.process.allow.then_some(launch),
             },
             remotes: crate::RemoteProviders::default(),
             outputs: Outputs::new(&settings.logs, "n1"),

@@ -11,6 +11,7 @@ use crate::fixtures::{TestNode, function, heartbeats_of, instance_id, node_id, u
 mod commands;
 mod freeze;
 mod memory;
+mod sleep;
 
 fn found(id: &str, function: &Function) -> FoundInstance {
     FoundInstance {

@@ -15,6 +15,7 @@ mod private_names;
 mod probe;
 mod ready_made;
 mod selection;
+mod sleep;
 pub(crate) mod support;
 mod user_namespaces;
 mod volume_releases;

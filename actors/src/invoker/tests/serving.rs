@@ -80,6 +80,54 @@ async fn forwarded_call_reply_reports_free_slots() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn full_node_offers_its_sleeping_instance_to_peers_and_wakes_it() {
+    let node = TestNode::start_with_containers(50).await;
+    let control = &node.running.control;
+    let site = crate::fixtures::container(4000, &json!({"sleep": true}));
+    let key = node.register("echo", site.clone()).await;
+    for id in ["echo", "second", "third"] {
+        node.register(id, site.clone()).await;
+        control.invoker.invoke(node.request(id, "")).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    }
+    let view = control.view.cluster();
+    let hints = &view.nodes[0].hints;
+    assert_eq!(hints.iter().map(|hint| hint.frozen).sum::<u32>(), 1);
+    assert!(hints.iter().all(|hint| hint.free_slots > 0), "{hints:?}");
+    let (reply, _) = control
+        .invoker
+        .serve(head(&node, key, false), Bytes::new())
+        .await;
+    assert_matches!(
+        reply.outcome,
+        ReplyOutcome::Replied {
+            start: StartKind::Warm,
+            ..
+        }
+    );
+    assert_eq!(node.provider.counts().thaws, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn peer_that_is_full_of_sleeping_instances_can_start_one() {
+    let node = node_without_provider().await;
+    node.register("echo", json!({})).await;
+    let mut peer = full("n2", &[]);
+    let load = &mut peer.state.load;
+    load.memory_used_mb = load.memory_max_mb;
+    load.sleeping = 1;
+    load.sleeping_mb = 1000;
+    node.set_members([peer]).await;
+    node.peers
+        .script(&node_id("n2"), [PeerStep::answer("served")]);
+    let invoker = &node.running.control.invoker;
+    assert_eq!(
+        &*invoker.invoke(node.request("echo", "")).await.unwrap().node,
+        "n2"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn forwarded_call_is_refused_when_stale_or_node_drains() {
     let node = TestNode::start().await;
     let key = node.register("echo", json!({})).await;

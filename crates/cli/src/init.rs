@@ -246,26 +246,30 @@ fn from_source(
     if path.exists() {
         return Err(already_exists(&path));
     }
-    let draft = project.draft()?;
+    let (text, ids) = project.manifest()?;
     // The manifest comes last, so that no image can be built before its secrets are excluded.
     let ignore_file = args.dir.join(".dockerignore");
     if !ignore_file.exists() {
         create(&ignore_file, &source::ignore_file::generate(project)?)?;
         writeln!(console.err, "created {}", ignore_file.display())?;
     }
-    let local = draft.output_dirs.iter().chain(&[".hearth", FILE]);
+    let local = project.output_dirs().iter().chain(&[".hearth", FILE]);
     let local: Vec<_> = local.map(PathBuf::from).collect();
     context::exclude(project.dir, "Dockerfile", &local, "local files", console)?;
     exclude_env_files(&[project.dir.to_owned()], console)?;
-    create(&path, &draft.text)?;
+    create(&path, &text)?;
+    let guesses = text
+        .lines()
+        .filter_map(|line| line.strip_prefix(source::GUESS));
+    let guesses: Vec<_> = guesses.collect();
     if options.json {
-        let made = serde_json::json!({ "app": project.app, "functions": draft.functions, "guesses": draft.guesses() });
+        let made = serde_json::json!({ "app": project.app, "functions": ids, "guesses": guesses });
         return Ok(console.json(&made.to_string())?);
     }
-    for guess in draft.guesses() {
+    for guess in guesses {
         writeln!(console.err, "guess: {guess}")?;
     }
-    Ok(console.text(&summary(&path, project.app, &draft.functions, &[]))?)
+    Ok(console.text(&summary(&path, project.app, &ids, &[]))?)
 }
 
 fn from_dockerfiles(

@@ -56,7 +56,7 @@ pub(in crate::init) fn generate(project: &Project<'_>) -> Result<String, Failure
         } else if entry.depth() > 0 && is_virtual_env(entry.path()) {
             patterns += &(literal_pattern(path) + "\n");
         } else {
-            let text = project.read(&path.join(".gitignore").to_string_lossy())?;
+            let text = project.read(path.join(".gitignore"))?;
             patterns.extend(text.lines().filter_map(|line| convert(path, line)));
         }
     }

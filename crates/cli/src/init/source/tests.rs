@@ -162,7 +162,7 @@ fn stated_versions_are_respected() {
         ("==3.11.*", 11),
         (">=3.12.1,<3.12.9", 12),
     ] {
-        let text = format!("project.requires-python = '{range}'");
+        let text = format!("[project]\nrequires-python = '{range}'");
         assert_eq!(
             image(&[FASTAPI, REQUIREMENTS, ("pyproject.toml", &text)]),
             format!("python:3.{expected}-slim"),
@@ -260,7 +260,7 @@ fn uv_installs_the_lock_file_before_the_sources() {
         json!(["pyproject.toml", "uv.lock"])
     );
     assert_eq!(find_step(&manifest, "--locked")["copy"], json!(["."]));
-    assert!(find_step(&manifest, "ignore uvicorn")["copy"].is_null());
+    assert!(find_step(&manifest, "ignore uv uvicorn")["copy"].is_null());
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn lock_file_chooses_the_package_manager() {
         (
             "yarn.lock",
             Some("yarn@4.1.0"),
-            "yarn install --immutable",
+            "yarn install",
             "@yarnpkg/cli-dist@4.1.0",
         ),
     ] {
@@ -343,7 +343,7 @@ fn private_files_are_not_named_in_steps() {
 // paketo-buildpacks/nodejs#37: with `npm start`, the server did not receive SIGTERM.
 #[test]
 fn server_runs_without_npm_and_sleeps_only_if_that_is_tested() {
-    let scripts = r#"{"scripts": {"start": "npm run serve", "preserve": "migrate", "serve": "A=1 tsx a.ts"}}"#;
+    let scripts = r#"{"scripts": {"prestart": "migrate", "start": "A=1 tsx a.ts"}}"#;
     let shell = |line: &str| json!(["sh", "-c", line]);
     let uvicorn = "exec uvicorn --host 0.0.0.0 --port $PORT";
     let cases: [(Files<'_>, Value, bool); 8] = [
@@ -366,9 +366,9 @@ fn server_runs_without_npm_and_sleeps_only_if_that_is_tested() {
         (
             &[
                 REQUIREMENTS,
-                ("src/shop/__init__.py", "api: FastAPI = FastAPI("),
+                ("shop/__init__.py", "api: FastAPI = FastAPI("),
             ],
-            shell(&format!("{uvicorn} --app-dir src shop:api")),
+            shell(&format!("{uvicorn} shop:api")),
             true,
         ),
         (

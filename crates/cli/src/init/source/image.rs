@@ -1,45 +1,47 @@
-//! Chooses the version of a language's image from what a project states.
+//! Chooses the base image from what a project states.
 
-use super::{GUESS, Project};
+use super::{GUESS, Project, guess_if};
 use crate::failure::Failure;
 
-/// How a language numbers and states its versions.
-pub(super) struct Versions {
-    pub(super) language: &'static str,
+/// A language's official image, and how projects state its version.
+pub(super) struct Image {
+    pub(super) name: &'static str,
     /// The files that name one version, in order of precedence.
-    pub(super) files: &'static [&'static str],
+    pub(super) files: [&'static str; 2],
     /// What precedes the number of a release: `3.` for Python.
     pub(super) prefix: &'static str,
     /// The release for a project that allows it.
     pub(super) default: u32,
 }
 
-impl Versions {
-    /// Returns the version for the image's tag. Adds a comment to `lines` unless the project names exactly that version.
+impl Image {
+    /// Returns the lines for `image.from`. `system_package` is a dependency that needs a compiler or system libraries.
     pub(super) fn choose(
         &self,
         project: &Project<'_>,
-        range: Option<&str>,
-        lines: &mut Vec<String>,
+        range: &str,
+        system_package: Option<&str>,
     ) -> Result<String, Failure> {
-        for file in self.files {
-            if let Some(version) = named_version(&project.read(file)?) {
-                return Ok(version.to_owned());
-            }
-        }
-        let allowed = range.and_then(|range| {
-            range
-                .split("||")
-                .filter_map(|range| self.release_within(range))
-                .max()
-        });
-        let version = format!("{}{}", self.prefix, allowed.unwrap_or(self.default));
-        let reason = match range.filter(|_| allowed.is_some()) {
-            Some(range) => format!("which {range:?} allows"),
-            None => format!("because {} names no version", self.files[0]),
-        };
-        lines.push(format!("{GUESS}{} {version}, {reason}", self.language));
-        Ok(version)
+        let name = self.name;
+        let texts = project.read(self.files[0])? + "\n" + &project.read(self.files[1])?;
+        let named = named_version(&texts);
+        let allowed = range
+            .split("||")
+            .filter_map(|range| self.release_within(range));
+        let chosen = format!("{}{}", self.prefix, allowed.max().unwrap_or(self.default));
+        let version = named.unwrap_or(&chosen);
+        let guess = guess_if(
+            named.is_none(),
+            &format!("the project runs on {name} {version}"),
+        );
+        Ok(match system_package {
+            Some(package) => format!(
+                "{guess}{GUESS}{package} needs the compiler or libraries of the full image\nimage.from = \"{name}:{version}\""
+            ),
+            None => format!(
+                "{guess}image.from = \"{name}:{version}-slim\"  # remove -slim if a dependency needs a compiler or git"
+            ),
+        })
     }
 
     /// The release closest to the default that a range such as `>=3.11,<3.13`, `^22.1` or `20 - 22` allows.

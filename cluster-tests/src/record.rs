@@ -143,6 +143,12 @@ impl Record {
         self.set("scaling", "freeze", json!(true))
     }
 
+    /// Sets whether idle instances sleep instead of stopping.
+    #[must_use]
+    pub fn sleep(self, may_sleep: bool) -> Self {
+        self.set("scaling", "sleep", json!(may_sleep))
+    }
+
     /// Sets the format of its events.
     #[must_use]
     pub fn event_format(mut self, format: &str) -> Self {

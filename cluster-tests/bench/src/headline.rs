@@ -33,7 +33,7 @@ const NO_GROUPS: Reference = Reference::Own("no groups");
 
 /// In the order of the table and the chart.
 #[rustfmt::skip]
-pub(super) static HEADLINES: [Headline; 50] = [
+pub(super) static HEADLINES: [Headline; 53] = [
     row("main_traefik_c64_rps", "Main job: throughput", TRAEFIK).target(AtLeast(1.5)),
     row("main_traefik_paced_p50", "Main job: p50 at half load", TRAEFIK),
     row("main_traefik_paced_p99", "Main job: p99 at half load", TRAEFIK),
@@ -84,6 +84,9 @@ pub(super) static HEADLINES: [Headline; 50] = [
     row("stdio_process_cpu_ms", "stdio call of a process: added CPU time", Reference::None),
     row("stdio_native_cpu_ms", "stdio call of a container: added CPU time", Reference::None),
     row("idle_etcd_reads", "Idle node: reads of etcd each second", Reference::None).target(AtMost(3.0)),
+    row("sleep_sites_kept", "FastAPI sites that stay warm in 3 GiB", Reference::Own("without sleep")).target(AtLeast(6.6)),
+    row("sleep_warm_share", "40 sleeping sites: warm calls", Reference::None).target(AtLeast(0.95)),
+    row("sleep_wake_ms", "First call to a sleeping site", Reference::Own("cold start")).target(AtMost(0.02)),
 ];
 
 const fn row(name: &'static str, title: &'static str, reference: Reference) -> Headline {

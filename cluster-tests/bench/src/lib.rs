@@ -51,6 +51,7 @@ mod report;
 mod scale;
 mod selection;
 mod site;
+mod sleep;
 mod statistics;
 mod stdio;
 mod stream;
@@ -260,6 +261,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
     .await?;
     run.part(&frozen::NAMES, async |report| {
         frozen::measure(selection, report).await
+    })
+    .await?;
+    run.part(&sleep::NAMES, async |report| {
+        sleep::measure(selection, report).await
     })
     .await?;
     run.part(&loss::NAMES, async |report| {

@@ -242,6 +242,7 @@ fn names() -> Vec<String> {
         .chain(&[super::idle_reads::NAME, super::volume_backup::NAME])
         .chain(&super::stdio::NAMES)
         .chain(&frozen::NAMES)
+        .chain(&super::sleep::NAMES)
         .chain(&loss::NAMES)
         .chain(&loss::silent::NAMES)
         .chain(&[footprint::INSTANCE])

@@ -2,6 +2,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod blob;
+mod export;
 pub(crate) mod progress;
 pub(crate) mod send;
 mod stored;

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::sync::Arc;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -18,10 +19,11 @@ const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
 const COMPRESSED_BYTES_MIN: u64 = 1024;
 
 /// The configuration or a layer.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(super) struct Part {
     /// Digest of the uncompressed content.
     pub(super) sha256: Digest,
+    file: Arc<File>,
     range: ByteRange,
 }
 
@@ -49,7 +51,9 @@ struct RootFs {
 }
 
 /// Returns the image config, followed by each distinct layer.
-pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
+pub(super) fn read(file: File) -> io::Result<Vec<Part>> {
+    let file = Arc::new(file);
+    let archive = &*file;
     let mut ranges = HashMap::new();
     let mut tar = tar::Archive::new(archive);
     for entry in tar.entries_with_seek()? {
@@ -72,29 +76,44 @@ pub(super) fn read(archive: &File) -> io::Result<Vec<Part>> {
     let range = find(&listed.config)?;
     let config = range.document(archive)?;
     let sha256 = Digest(Sha256::digest(&config).into());
-    let mut parts = vec![Part { sha256, range }];
+    let part_at = |sha256, range| Part {
+        sha256,
+        file: Arc::clone(&file),
+        range,
+    };
+    let mut parts = vec![part_at(sha256, range)];
     let Configuration { rootfs } = serde_json::from_slice(&config)?;
     for (diff_id, name) in rootfs.diff_ids.iter().zip(&listed.layers) {
         let invalid = || io::Error::other(format!("a diff ID is {diff_id:?}, expected a SHA-256"));
         let sha256 = parse_digest(diff_id).ok_or_else(invalid)?;
         // The file of a repeated layer is a link to the first.
         if parts.iter().all(|part| part.sha256 != sha256) {
-            let range = find(name)?;
-            parts.push(Part { sha256, range });
+            parts.push(part_at(sha256, find(name)?));
         }
     }
     Ok(parts)
 }
 
 impl Part {
+    /// A part that fills a file of its own.
+    pub(super) fn of_file(sha256: Digest, file: Arc<File>) -> io::Result<Self> {
+        let size = file.metadata()?.len();
+        let range = ByteRange { offset: 0, size };
+        Ok(Self {
+            sha256,
+            file,
+            range,
+        })
+    }
+
     /// The part's size in the archive.
     pub(super) fn size(&self) -> u64 {
         self.range.size
     }
 
     /// Copies the part to a temporary file, gzipped unless it is small. Nodes accept no other compression.
-    pub(super) fn extract(&self, archive: &File, bar: &ProgressBar) -> io::Result<File> {
-        let mut content = BufReader::new(bar.wrap_read(self.range.open(archive)?));
+    pub(super) fn extract(&self, bar: &ProgressBar) -> io::Result<File> {
+        let mut content = BufReader::new(bar.wrap_read(self.range.open(&self.file)?));
         let head = content.fill_buf()?;
         let is_gzip = head.starts_with(&[0x1f, 0x8b]);
         // The magic number of a regular or skippable zstd frame.
@@ -127,6 +146,13 @@ impl ByteRange {
         content.take(DOCUMENT_BYTES_MAX).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
+}
+
+/// Reads a configuration or a manifest that fills a file. Returns its digest and its content.
+pub(super) fn read_document(file: &File) -> io::Result<(Digest, Vec<u8>)> {
+    let size = file.metadata()?.len();
+    let bytes = ByteRange { offset: 0, size }.document(file)?;
+    Ok((Digest(Sha256::digest(&bytes).into()), bytes))
 }
 
 fn compress(mut content: impl Read, file: &File) -> io::Result<()> {
@@ -171,14 +197,14 @@ pub(crate) mod tests {
         let mut archive = tempfile::tempfile().unwrap();
         io::copy(&mut &bytes[..], &mut archive).unwrap();
         archive.rewind().unwrap();
-        let parts = read(&archive).unwrap();
+        let parts = read(archive).unwrap();
         let found: Vec<_> = parts.iter().map(|part| part.sha256).collect();
         assert_eq!(found, digests[..3]);
         let bar = ProgressBar::hidden();
-        let compressed = GzDecoder::new(parts[1].extract(&archive, &bar).unwrap());
+        let compressed = GzDecoder::new(parts[1].extract(&bar).unwrap());
         assert_eq!(bar.position(), parts[1].size());
         assert_eq!(io::read_to_string(compressed).unwrap(), large);
-        let plain = parts[2].extract(&archive, &bar).unwrap();
+        let plain = parts[2].extract(&bar).unwrap();
         assert_eq!(io::read_to_string(plain).unwrap(), "small");
     }
 
@@ -191,12 +217,10 @@ pub(crate) mod tests {
             [skippable, frame("one "), frame("two")].concat(),
         ] {
             let mut archive = tempfile::tempfile().unwrap();
-            let size = io::copy(&mut &bytes[..], &mut archive).unwrap();
-            let part = Part {
-                sha256: Digest(Sha256::digest("one two").into()),
-                range: ByteRange { offset: 0, size },
-            };
-            let sent = GzDecoder::new(part.extract(&archive, &ProgressBar::hidden()).unwrap());
+            io::copy(&mut &bytes[..], &mut archive).unwrap();
+            let sha256 = Digest(Sha256::digest("one two").into());
+            let part = Part::of_file(sha256, Arc::new(archive)).unwrap();
+            let sent = GzDecoder::new(part.extract(&ProgressBar::hidden()).unwrap());
             assert_eq!(io::read_to_string(sent).unwrap(), "one two");
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_client::{UrlSource, proxy_for};
+use protocol::one_off::JsonLines;
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, Response};
 use serde::de::DeserializeOwned;
@@ -49,6 +50,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The slowest request is a registration, where the node resolves an image for at most 10 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
+/// The longest pause in a response that consists of JSON lines.
+const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// Responses are buffered in memory, so they are capped at a quarter of the largest configurable payload.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -315,7 +318,7 @@ impl Api {
     ///
     /// # Errors
     /// When no response begins in time, or its status is not 2xx.
-    pub(crate) async fn open(&self, call: Call) -> Result<Response, Failure> {
+    pub(crate) async fn open<T>(&self, call: Call<T>) -> Result<Response, Failure> {
         let call = call.0;
         let limit = self.timeout.unwrap_or(call.timeout);
         let method = call.method.clone();
@@ -349,6 +352,25 @@ impl Api {
         match timeout(limit, response.chunk()).await {
             Ok(chunk) => chunk.map_err(|error| self.connection_lost(&self.base(), &error)),
             Err(_) => Err(self.no_response_within(limit)),
+        }
+    }
+
+    /// Reads the next value of a response that consists of JSON lines. `lines` holds what has arrived so far.
+    ///
+    /// # Errors
+    /// When the response ends, breaks, has an invalid line, or is silent for a minute. Nodes send a line every 10 s.
+    pub(crate) async fn next_line<T: DeserializeOwned>(
+        &self,
+        response: &mut Response,
+        lines: &mut JsonLines,
+    ) -> Result<T, String> {
+        loop {
+            if let Some(value) = lines.take()? {
+                return Ok(value);
+            }
+            let piece = self.next_chunk(response, SILENCE_MAX).await;
+            let piece = piece.map_err(|failure| failure.message)?;
+            lines.push(&piece.ok_or("the node closed the connection")?);
         }
     }
 
@@ -387,7 +409,12 @@ impl Api {
         )
     }
 
-    async fn read(&self, mut response: Response, method: &Method) -> Result<ApiResponse, Failure> {
+    /// Reads the whole body of a response, whatever its status.
+    pub(crate) async fn read(
+        &self,
+        mut response: Response,
+        method: &Method,
+    ) -> Result<ApiResponse, Failure> {
         let request_line = format!("{method} {}", with_proxy(response.url()));
         let status = response.status();
         let headers = std::mem::take(response.headers_mut());

@@ -45,8 +45,6 @@ Exit codes:
   The command's own exit code. If it did not finish:
   1 rejected or failed, 64 invalid usage, 69 no response, 77 not authorised";
 
-/// The node sends a line every 10 s.
-const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// How often to poll the terminal size.
 const RESIZE_INTERVAL: Duration = Duration::from_millis(200);
 /// After this much silence an empty line keeps proxies from closing the connection.
@@ -185,17 +183,12 @@ async fn print_output(
     };
     let mut lines = JsonLines::default();
     loop {
-        let (stream, bytes) = match lines.take().map_err(|why| lost(&why))? {
-            Some(RunOutput::Stdout(bytes)) => (&mut *console.out, bytes),
-            Some(RunOutput::Stderr(bytes)) => (&mut *console.err, bytes),
-            Some(RunOutput::Exit(exit)) => return Ok(exit),
-            Some(RunOutput::Error(why)) => return Err(Failure::new(Exit::Failed, why)),
-            None => {
-                let piece = api.next_chunk(&mut response, SILENCE_MAX).await;
-                let piece = piece.map_err(|failure| lost(&failure.message))?;
-                lines.push(&piece.ok_or_else(|| lost("the node closed the connection"))?);
-                continue;
-            }
+        let line = api.next_line(&mut response, &mut lines).await;
+        let (stream, bytes) = match line.map_err(|why| lost(&why))? {
+            RunOutput::Stdout(bytes) => (&mut *console.out, bytes),
+            RunOutput::Stderr(bytes) => (&mut *console.err, bytes),
+            RunOutput::Exit(exit) => return Ok(exit),
+            RunOutput::Error(why) => return Err(Failure::new(Exit::Failed, why)),
         };
         stream.write_raw(&bytes)?;
         stream.flush()?;

@@ -176,6 +176,8 @@ paths! {
     blob(space: &Space, sha256: Digest) = space(space) / "blobs" / sha256;
     missing_blobs(space: &Space) -> types::MissingBlobs = space(space) / "missing-blobs";
     pull_image(space: &Space) -> protocol::image::PulledImage = images(space) / "pull";
+    build_support(space: &Space) -> protocol::build::BuildSupport = images(space) / "build";
+    build_step(space: &Space) = images(space) / "build";
 
     volumes(space: &Space) -> api::VolumeList = space(space) / "volumes";
     volume(space: &Space, name: &VolumeName) = volumes(space) / name;

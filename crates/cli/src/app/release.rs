@@ -15,7 +15,9 @@ use crate::options::Options;
 
 /// The node resolves the image of each function before it responds.
 const BEGIN_TIMEOUT: Duration = Duration::from_mins(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval between polls grows with the wait, so that polling adds little to the duration of a quick release.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// After this time, the next request goes to another node of the context.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long polling tolerates consecutive failures. A node may be restarting, or not have seen the release yet.
@@ -154,7 +156,7 @@ async fn follow(
             let message = format!("release {number} of {app} did not finish within {limit}");
             return Err(unknown_end(Failure::new(Exit::Failed, message)));
         }
-        sleep(POLL_INTERVAL).await;
+        sleep((began.elapsed() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
         match api.fetch(path.get().timeout(POLL_TIMEOUT)).await {
             Ok(read) => {
                 release = read;

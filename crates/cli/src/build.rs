@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use manifest::{Manifest, Origin, Project};
+use manifest::{Build, Manifest, Origin, Project};
 use protocol::FunctionId;
 use tokio::time::Instant;
 
-use self::layer::Layer;
+use self::layer::{Layer, ROOT};
 use crate::console::Console;
-use crate::engine::Engine;
+use crate::engine::{BuildOptions, Engine};
 use crate::failure::Failure;
 use crate::options::{self, Options};
 
@@ -53,7 +53,11 @@ pub(crate) struct Source {
     #[arg(value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 
-    /// Timeout for each build or push
+    /// Run every build step again, instead of using its cached result
+    #[arg(long)]
+    pub(crate) no_cache: bool,
+
+    /// Timeout for each build, step or push
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = options::duration)]
     pub(crate) build_timeout: Duration,
 }
@@ -146,7 +150,7 @@ async fn image(
 }
 
 /// Builds images for `platform`, or for the engine's default. A shared image is named after the first function that
-/// uses it. `bases` receives each function's image without its `files`, and an entry that it already has is not built again.
+/// uses it. `bases` receives each function's image without its steps and `files`, and an entry that it already has is not built again.
 ///
 /// # Errors
 /// When a build fails.
@@ -163,6 +167,11 @@ pub(crate) async fn images(
     {
         platform = None;
     }
+    let options = BuildOptions {
+        platform,
+        no_cache: source.no_cache,
+        timeout: source.build_timeout,
+    };
     let unbuilt = functions
         .iter()
         .filter(|function| !bases.contains_key(function.id()));
@@ -183,20 +192,62 @@ pub(crate) async fn images(
             context::protect_secrets(&build.dir, &build.dockerfile, console)?;
         }
         let began = Instant::now();
-        let image = Box::pin(engine.build(&origin, &name, platform, source.build_timeout)).await;
+        let image = Box::pin(engine.build(&origin, &name, options)).await;
         let image = image.map_err(|failure| hint_at_emulation(failure, platform))?;
         writeln!(console.err, "built {image} in {:.1?}", began.elapsed())?;
         bases.insert(function.id().clone(), image);
     }
+    let mut with_steps = Images::new();
     let mut built = Images::new();
-    for function in functions {
+    for (index, function) in functions.iter().enumerate() {
         let base = &bases[function.id()];
-        let added = add_files(engine, function, base, platform, source, console);
-        let image = Box::pin(added).await?;
+        let same = functions[..index]
+            .iter()
+            .find(|other| bases[other.id()] == *base && other.steps() == function.steps());
+        let base = match same {
+            Some(other) => with_steps[other.id()].clone(),
+            None => Box::pin(add_steps(engine, function, base, options, console)).await?,
+        };
+        let image = Box::pin(add_files(engine, function, &base, options, console)).await?;
+        with_steps.insert(function.id().clone(), base);
         built.insert(function.id().clone(), image);
     }
     Box::pin(warn_of_volumes(engine, functions, &built, console)).await?;
     Ok(built)
+}
+
+/// Runs a function's steps on its image, and returns the name of the result.
+async fn add_steps(
+    engine: &Engine,
+    function: &Manifest,
+    base: &str,
+    options: BuildOptions<'_>,
+    console: &mut Console<'_>,
+) -> Result<String, Failure> {
+    let steps = function.steps();
+    if steps.is_empty() {
+        return Ok(base.to_owned());
+    }
+    let inspected = engine.inspect(base).await.unwrap_or_default();
+    let user = inspected["Config"]["User"].as_str();
+    let user = user.filter(|user| !user.is_empty()).unwrap_or(ROOT);
+    let layer = Layer::of_steps(base, user, function, &steps)?;
+    layer.warn_of_skipped(console)?;
+    let origin = Origin::Built(Build {
+        dir: layer.context().to_owned(),
+        dockerfile: "Dockerfile".to_owned(),
+        secrets: steps.into_iter().flat_map(|step| step.secrets).collect(),
+        ..Build::default()
+    });
+    let name = function.image_name()?;
+    let image = Box::pin(engine.build(&origin, &name, options)).await;
+    let image = image.map_err(|failure| hint_at_emulation(failure, options.platform))?;
+    writeln!(
+        console.err,
+        "built the steps of {} as {image}",
+        function.id()
+    )?;
+    Ok(image)
 }
 
 /// Adds a function's `files` to its image, and returns the name of the result.
@@ -204,21 +255,17 @@ async fn add_files(
     engine: &Engine,
     function: &Manifest,
     base: &str,
-    platform: Option<&str>,
-    source: &Source,
+    options: BuildOptions<'_>,
     console: &mut Console<'_>,
 ) -> Result<String, Failure> {
-    let files = function.files();
-    if files.is_empty() {
+    if function.files().is_empty() {
         return Ok(base.to_owned());
     }
-    let layer = Layer::stage(base, &files).map_err(|error| function.files_error(&error))?;
+    let layer = Layer::of_files(base, function)?;
     layer.warn_of_skipped(console)?;
     let name = base.rsplit_once(':').map_or(base, |(name, _)| name);
     let image = format!("{name}:{}", layer.tag());
-    engine
-        .build_once(layer.context(), &image, platform, source.build_timeout)
-        .await?;
+    engine.build_once(layer.context(), &image, options).await?;
     writeln!(
         console.err,
         "added the files of {} as {image}",

@@ -23,6 +23,15 @@ const PROGRAMS: [&str; 2] = ["docker", "podman"];
 /// Time limit for `version`. An engine that takes longer does not work.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How the engine runs a build.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BuildOptions<'a> {
+    /// The platform to build for, if it is not the engine's default.
+    pub(crate) platform: Option<&'a str>,
+    pub(crate) no_cache: bool,
+    pub(crate) timeout: Duration,
+}
+
 /// A container CLI whose engine is reachable.
 #[derive(Debug)]
 pub(crate) struct Engine {
@@ -94,16 +103,15 @@ impl Engine {
     /// Builds or pulls an image, tags it with `latest` and with its content's hash, and returns the name with the hash.
     ///
     /// # Errors
-    /// When the build fails, or does not finish within `limit`.
+    /// When the build fails, or does not finish in time.
     pub(crate) async fn build(
         &self,
         origin: &Origin,
         name: &str,
-        platform: Option<&str>,
-        limit: Duration,
+        options: BuildOptions<'_>,
     ) -> Result<String, Failure> {
         let reference = match origin {
-            Origin::Built(build) => return self.run_build(build, name, platform, limit).await,
+            Origin::Built(build) => return self.run_build(build, name, options).await,
             Origin::Ready(reference) => reference,
         };
         // After `pull`, the containerd image store may have several platforms under the name, and `save` prefers the engine's own.
@@ -117,7 +125,7 @@ impl Engine {
         let dockerfile = build.dir.join(&build.dockerfile);
         std::fs::write(dockerfile, format!("FROM {reference}\n"))
             .map_err(temporary_file_failure)?;
-        let built = self.run_build(&build, name, platform, limit).await;
+        let built = self.run_build(&build, name, options).await;
         built.map_err(|failure| {
             failure.hint(format!(
                 "image.from is {reference}; check the name, and log in to its registry if it is private"
@@ -128,13 +136,12 @@ impl Engine {
     /// Builds the Dockerfile in `context` as `image`, unless the engine has an image of that name.
     ///
     /// # Errors
-    /// When the build fails, or does not finish within `limit`.
+    /// When the build fails, or does not finish in time.
     pub(crate) async fn build_once(
         &self,
         context: &Path,
         image: &str,
-        platform: Option<&str>,
-        limit: Duration,
+        options: BuildOptions<'_>,
     ) -> Result<(), Failure> {
         let inspect = ["image", "inspect", "--format", "{{.Id}}", image];
         if self.query(&inspect).await.is_some() {
@@ -143,9 +150,9 @@ impl Engine {
         let mut command = self.build_command(context);
         command
             .args(["--tag", image])
-            .args(build_options(&Build::default(), platform))
+            .args(build_arguments(&Build::default(), options))
             .arg(".");
-        program::run(command, limit).await
+        program::run(command, options.timeout).await
     }
 
     fn build_command(&self, context: &Path) -> Command {
@@ -162,8 +169,7 @@ impl Engine {
         &self,
         build: &Build,
         name: &str,
-        platform: Option<&str>,
-        limit: Duration,
+        options: BuildOptions<'_>,
     ) -> Result<String, Failure> {
         let id_file = tempfile::NamedTempFile::new().map_err(temporary_file_failure)?;
         // Members can guess this tag, so it stays in the repositories that nodes keep from them.
@@ -171,11 +177,11 @@ impl Engine {
         let mut command = self.build_command(&build.dir);
         command
             .args(["--file", &build.dockerfile, "--tag", &latest])
-            .args(build_options(build, platform))
+            .args(build_arguments(build, options))
             .arg("--iidfile")
             .arg(id_file.path())
             .arg(".");
-        program::run(command, limit).await?;
+        program::run(command, options.timeout).await?;
         let written = std::fs::read_to_string(id_file.path()).map_err(temporary_file_failure)?;
         let id = self.find_id(written.trim(), &latest).await;
         let image = format!("{name}:{}", content_tag(&id)?);
@@ -239,15 +245,39 @@ impl Engine {
 
     /// Runs the program and returns its stdout, or `None` if it fails or prints nothing.
     async fn query(&self, arguments: &[&str]) -> Option<String> {
+        let text = self.run_quietly(arguments, RESPONSE_TIMEOUT).await;
+        text.filter(|text| !text.is_empty())
+    }
+
+    /// Runs the program and returns its stdout, or `None` if it fails or does not finish within `limit`.
+    async fn run_quietly(&self, arguments: &[&str], limit: Duration) -> Option<String> {
         let mut command = Command::new(&self.program);
         command
             .args(arguments)
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        let output = tokio::time::timeout(RESPONSE_TIMEOUT, Box::pin(command.output())).await;
+        let output = tokio::time::timeout(limit, Box::pin(command.output())).await;
         let output = output.ok()?.ok().filter(|output| output.status.success())?;
-        let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        (!text.is_empty()).then_some(text)
+        Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    }
+
+    /// Pushes an image under a temporary name to a registry on loopback. Returns `None` if that fails.
+    pub(crate) async fn push_to_loopback(
+        &self,
+        image: &str,
+        name: &str,
+        limit: Duration,
+    ) -> Option<()> {
+        let mut push = vec!["push", name];
+        // Docker uses plain HTTP on loopback by itself, and does not know this option.
+        if Path::new(&self.program).ends_with("podman") {
+            push.insert(1, "--tls-verify=false");
+        }
+        self.run_quietly(&["tag", image, name], RESPONSE_TIMEOUT)
+            .await?;
+        let pushed = self.run_quietly(&push, limit).await;
+        self.query(&["rmi", name]).await;
+        pushed.map(drop)
     }
 
     /// Tags an image.
@@ -309,15 +339,14 @@ fn no_engine() -> Failure {
 
 fn without_engine(message: String) -> Failure {
     Failure::new(Exit::Unreachable, message)
-        .hint("to run the function without a container, use `hearth up --process`")
-        .hint("select another engine with --engine PROGRAM, or another Docker daemon with DOCKER_HOST")
+        .hint("start Docker or Podman; select another engine with --engine PROGRAM, or another Docker daemon with DOCKER_HOST")
 }
 
 /// Returns the optional arguments for `build`.
-fn build_options(build: &Build, platform: Option<&str>) -> Vec<String> {
-    let mut options = Vec::new();
-    let mut add = |name: &str, value: String| options.extend([name.to_owned(), value]);
-    if let Some(platform) = platform {
+fn build_arguments(build: &Build, options: BuildOptions<'_>) -> Vec<String> {
+    let mut arguments = Vec::from_iter(options.no_cache.then(|| "--no-cache".to_owned()));
+    let mut add = |name: &str, value: String| arguments.extend([name.to_owned(), value]);
+    if let Some(platform) = options.platform {
         add("--platform", platform.to_owned());
     }
     if let Some(target) = &build.target {
@@ -333,7 +362,7 @@ fn build_options(build: &Build, platform: Option<&str>) -> Vec<String> {
         };
         add("--secret", secret);
     }
-    options
+    arguments
 }
 
 #[cfg(test)]

@@ -14,13 +14,13 @@ use tokio::process::Command;
 use tokio::time::Instant;
 
 use self::deploy::Deployment;
+use self::interrupt::Interrupt;
 use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::build::{self, ImageOptions, Source};
 use crate::console::Console;
 use crate::engine::Engine;
 use crate::failure::{Exit, Failure};
 use crate::function::{has_volumes, invoke};
-use crate::image::progress::Progress;
 use crate::image::send;
 use crate::options::Options;
 use crate::{placement, program};
@@ -29,10 +29,12 @@ mod application;
 mod deploy;
 mod explain;
 mod images;
+mod interrupt;
 pub(crate) mod pin;
 mod pulled;
 mod secrets;
 mod seeds;
+mod steps;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -42,6 +44,8 @@ Examples:
   # Preview a deploy to staging, then run it.
   hearth up --environment staging --dry-run
   hearth up --environment staging
+  # Update the base image, and run all build steps again.
+  hearth up --pull --no-cache
   hearth up --payload '{\"name\": \"Ada\"}'
   # Deploy to a remote cluster, uploading only the missing layers.
   hearth up --api https://node1.example.com:4001
@@ -49,7 +53,7 @@ Examples:
   hearth up --push registry.example.com/team/hello \\
     --api https://node1.example.com:4001
 
-An application switches to a new release after all its new versions have passed their checks. The release continues even if you interrupt the command.
+An application switches to a new release after all its new versions have passed their checks. Ctrl-C cancels a build, but a release that has begun continues.
 
 A single function is replaced only after its new instances are ready, and one of them has passed the check. If either fails, or you interrupt the command, the old version keeps serving. The check invokes the function with its payload. Without a payload, the instance only has to start.
 
@@ -61,7 +65,7 @@ The function's result goes to standard output. Details of the build and the invo
 Exit codes:
   0 success, 1 the build, the API or the function failed, 64 invalid usage or hearth.toml,
   69 no container engine or no response from the node, 77 not authorised,
-  130 stopped by Ctrl-C, the old version stays in service";
+  130 stopped by Ctrl-C";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
@@ -73,7 +77,7 @@ pub struct UpArgs {
     how: ImageOptions,
 
     /// Run functions as local processes instead of containers, using `process.command` or else `command` in hearth.toml
-    #[arg(long, conflicts_with = "push")]
+    #[arg(long, conflicts_with_all = ["push", "no_cache"])]
     process: bool,
 
     /// With `--process`, never run a container's `command`; `hearth dev` passes this if it chose `--process` by itself
@@ -140,6 +144,18 @@ pub(crate) async fn run(
     args: &UpArgs,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
+    let interrupt = Interrupt::default();
+    interrupt
+        .guard(Box::pin(deploy_project(options, args, &interrupt, console)))
+        .await
+}
+
+async fn deploy_project(
+    options: &Options,
+    args: &UpArgs,
+    interrupt: &Interrupt,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
     let mut project = Project::read(&args.source.dir, args.environment.as_deref())?;
     if args.process && !args.only_process_commands {
         project
@@ -150,7 +166,7 @@ pub(crate) async fn run(
     let manifest = match project {
         Project::Function(manifest) => manifest,
         Project::Application(read) => {
-            return Box::pin(application::run(options, args, &read, console)).await;
+            return Box::pin(application::run(options, args, &read, interrupt, console)).await;
         }
     };
     if args.dry_run {
@@ -192,6 +208,11 @@ pub(crate) async fn run(
         check,
         payload_text,
     };
+    interrupt.set_outcome(format!(
+        "a change that has not taken effect is cancelled; check with `hearth function get {} --space {}`",
+        manifest.id(),
+        options.space
+    ));
     let outcome = Box::pin(deployment.run(console)).await;
     let lacks_image = matches!(&outcome, Err(failure) if failure.field() == Some("provider.image"));
     if let Some(image) = unsent
@@ -258,10 +279,8 @@ async fn container_record(
 }
 
 /// The current record of a function, or null if there is none.
-async fn live_record(options: &Options, id: &FunctionId) -> Result<Value, Failure> {
-    let response = Api::config(options)?
-        .call(paths::function(&options.space, id).get())
-        .await?;
+async fn live_record(api: &Api, options: &Options, id: &FunctionId) -> Result<Value, Failure> {
+    let response = api.call(paths::function(&options.space, id).get()).await?;
     if response.status == StatusCode::NOT_FOUND {
         return Ok(Value::Null);
     }
@@ -307,18 +326,9 @@ async fn send_image(
     image: &str,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let dir = tempfile::tempdir().map_err(|error| {
-        Failure::new(
-            Exit::Failed,
-            format!("cannot use a temporary file: {error}"),
-        )
-    })?;
-    let archive = dir.path().join("image.tar");
     let engine = Engine::find(args.how.engine.as_deref()).await?;
-    writeln!(console.err, "saving {image} to send it")?;
-    let saving = Box::pin(engine.save(image, &archive, args.source.build_timeout));
-    Progress::new("saving").track(saving, console.err).await?;
-    Box::pin(send::send(options, image, &archive, console)).await
+    let limit = args.source.build_timeout;
+    Box::pin(send::send(options, &engine, image, limit, console)).await
 }
 
 /// The currently deployed record.

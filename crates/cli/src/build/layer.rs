@@ -1,25 +1,32 @@
-//! Prepares the build context of the image layer that holds a function's `files`. See docs/adr/0097.
+//! Prepares the files that a function's `files` and steps add to its image, as a build context. See docs/adr/0097.
 
-use crate::console::Console;
-
-use std::fmt::Write;
-use std::fs::{self, Permissions};
-use std::io;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
-use manifest::Files;
 use manifest::build_context::IgnoreRules;
+use manifest::{Files, Manifest, Step};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use support::data_dir::is_data_dir;
 use tempfile::TempDir;
 
+use crate::console::Console;
+use crate::failure::Failure;
+
 #[cfg(test)]
 mod tests;
 
+/// The number of root, which unlike its name is valid in every image.
+pub(crate) const ROOT: &str = "0";
+
 const BYTES_MAX: u64 = 256 << 20;
 const ENTRIES_MAX: usize = 20_000;
+
+/// The earliest modification time in a layer: the start of 2000, because zip archives cannot hold times before 1980.
+pub(crate) const MTIME_MIN: u64 = 946_684_800;
 
 /// The most omitted paths that one message names.
 const LISTED_MAX: usize = 20;
@@ -28,9 +35,12 @@ const LISTED_MAX: usize = 20;
 #[derive(Debug)]
 pub(crate) struct Layer {
     dir: TempDir,
+    dockerfile: String,
+    /// The directory whose `.dockerignore` also applies to the directories below it.
+    project: Option<PathBuf>,
     /// The directory of the image that each numbered directory of the context is copied to.
     destinations: Vec<String>,
-    /// Covers the base image and the paths, modes and contents of the files, but not their times and owners.
+    /// Covers the Dockerfile and the paths, modes and contents of the files, but not their times and owners.
     hasher: Sha256,
     bytes: u64,
     entries: usize,
@@ -45,28 +55,93 @@ struct Source {
     root: PathBuf,
     copy: PathBuf,
     rules: IgnoreRules,
+    /// The path of `root` as the rules see it.
+    prefix: PathBuf,
 }
 
 impl Layer {
-    /// Copies the files into a new context. `base` must be a name that changes with the image's content.
+    /// Copies a function's `files` into a new context. `base` must be a name that changes with the image's content.
     ///
     /// # Errors
     /// Fails if a file cannot be read or is a special file, or if the files exceed a limit.
-    pub(crate) fn stage(base: &str, files: &Files) -> io::Result<Self> {
-        let mut layer = Self {
+    pub(crate) fn of_files(base: &str, function: &Manifest) -> Result<Self, Failure> {
+        // Without steps, the project's file is for a Dockerfile, and may exclude the very files that `files` adds.
+        let project = function.has_steps().then_some(function.dir.as_path());
+        let staged = Self::stage(base, &function.files(), project);
+        Ok(staged.map_err(|error| function.files_error(&error))?)
+    }
+
+    /// Makes a context that applies steps of a function to `base`, and leaves the image's user as `user`.
+    ///
+    /// # Errors
+    /// Like [`Self::of_files`].
+    pub(crate) fn of_steps(
+        base: &str,
+        user: &str,
+        function: &Manifest,
+        steps: &[Step],
+    ) -> Result<Self, Failure> {
+        let stage = || {
+            let mut layer = Self::new(base, Some(&function.dir))?;
+            for step in steps {
+                layer.add_step(step)?;
+            }
+            layer.add_instruction(&format!("USER {user}"));
+            layer.finish()
+        };
+        Ok(stage().map_err(|error| function.copy_error(&error))?)
+    }
+
+    fn stage(base: &str, files: &Files, project: Option<&Path>) -> io::Result<Self> {
+        let mut layer = Self::new(base, project)?;
+        layer.add_files(files)?;
+        layer.finish()
+    }
+
+    fn new(base: &str, project: Option<&Path>) -> io::Result<Self> {
+        Ok(Self {
             dir: tempfile::tempdir()?,
+            dockerfile: format!("FROM {base}\n"),
+            project: project.map(Path::canonicalize).transpose()?,
             destinations: Vec::new(),
             hasher: Sha256::new(),
             bytes: 0,
             entries: 0,
             private: Vec::new(),
             ignored: Vec::new(),
-        };
-        let mut dockerfile = format!("FROM {base}\n");
-        for (index, (target, source)) in files.iter().enumerate() {
+        })
+    }
+
+    fn add_instruction(&mut self, line: &str) {
+        self.dockerfile.extend([line, "\n"]);
+    }
+
+    fn add_step(&mut self, step: &Step) -> io::Result<()> {
+        // Some engines create the directory as the current user.
+        self.add_instruction(&format!("USER {ROOT}"));
+        if let Some(workdir) = &step.workdir {
+            self.add_instruction(&format!("WORKDIR {workdir}"));
+        }
+        self.add_files(&step.copy)?;
+        if let Some(user) = &step.user {
+            self.add_instruction(&format!("USER {user}"));
+        }
+        if !step.command.is_empty() {
+            let mut words = vec!["RUN".to_owned()];
+            let names = step.secrets.keys();
+            words.extend(names.map(|name| format!("--mount=type=secret,id={name},mode=0444")));
+            words.push(json!(step.command).to_string());
+            self.add_instruction(&words.join(" "));
+        }
+        Ok(())
+    }
+
+    fn add_files(&mut self, files: &Files) -> io::Result<()> {
+        for (target, source) in files {
+            let index = self.destinations.len();
             // Each source is copied as the content of a numbered directory. Engines then expand no wildcards in its name,
             // and keep the mode and owner of a directory that the image already has.
-            let staged = layer.dir.path().join(index.to_string());
+            let staged = self.dir.path().join(index.to_string());
             let (parent, name) = target.rsplit_once('/').unwrap_or_default();
             let (destination, copy) = if source.is_dir() {
                 (target.as_str(), staged)
@@ -74,18 +149,23 @@ impl Layer {
                 create_dir(&staged)?;
                 (parent, staged.join(name))
             };
-            layer.add_tree(source, &copy)?;
-            layer.destinations.push(format!("{destination}/"));
+            self.add_tree(source, &copy)?;
+            self.destinations.push(format!("{destination}/"));
             let paths = json!([format!("{index}/"), format!("{destination}/")]);
-            writeln!(dockerfile, "COPY {paths}").map_err(io::Error::other)?;
+            self.add_instruction(&format!("COPY {paths}"));
         }
         for named in files.values().filter_map(|path| path.canonicalize().ok()) {
-            layer.private.retain(|path| *path != named);
-            layer.ignored.retain(|path| *path != named);
+            self.private.retain(|path| *path != named);
+            self.ignored.retain(|path| *path != named);
         }
-        layer.hash(dockerfile.as_bytes());
-        fs::write(layer.dir.path().join("Dockerfile"), dockerfile)?;
-        Ok(layer)
+        Ok(())
+    }
+
+    fn finish(mut self) -> io::Result<Self> {
+        let dockerfile = std::mem::take(&mut self.dockerfile);
+        self.hash(dockerfile.as_bytes());
+        fs::write(self.dir.path().join("Dockerfile"), dockerfile)?;
+        Ok(self)
     }
 
     /// Each directory of the image that gets files, with the staged directory that has them.
@@ -145,10 +225,36 @@ impl Layer {
         if !root.is_dir() {
             return Ok(());
         }
-        let file = root.join(".dockerignore");
-        let rules = IgnoreRules::read(&file).map_err(|error| at(&file, &error))?;
+        let (rules, prefix) = self.rules_for(&root)?;
         let copy = copy.to_owned();
-        self.add_entries(&Source { root, copy, rules }, Path::new(""))
+        self.add_entries(
+            &Source {
+                root,
+                copy,
+                rules,
+                prefix,
+            },
+            Path::new(""),
+        )
+    }
+
+    /// Returns the rules of the directory's own `.dockerignore`, or else the project's, with the directory's path for them.
+    fn rules_for(&self, root: &Path) -> io::Result<(IgnoreRules, PathBuf)> {
+        let read = |dir: &Path| {
+            let file = dir.join(".dockerignore");
+            IgnoreRules::read(&file).map_err(|error| at(&file, &error))
+        };
+        if let Some(project) = &self.project
+            && let Ok(prefix) = root.strip_prefix(project)
+            && !root.join(".dockerignore").exists()
+        {
+            let rules = read(project)?;
+            // Naming a directory that is excluded as a whole, such as `dist`, asks for its content.
+            if !rules.excludes(prefix) || rules.may_include_below(prefix) {
+                return Ok((rules, prefix.to_owned()));
+            }
+        }
+        Ok((read(root)?, PathBuf::new()))
     }
 
     /// Copies the content of `dir`, which is relative to the source.
@@ -161,12 +267,13 @@ impl Layer {
             let path = entry.path();
             let relative = dir.join(entry.file_name());
             let is_dir = entry.file_type()?.is_dir();
-            let is_ignored = source.rules.excludes(&relative);
+            let for_rules = source.prefix.join(&relative);
+            let is_ignored = source.rules.excludes(&for_rules);
             if is_private(&path) {
                 self.private.push(path);
                 continue;
             }
-            if is_ignored && !(is_dir && source.rules.may_include_below(&relative)) {
+            if is_ignored && !(is_dir && source.rules.may_include_below(&for_rules)) {
                 self.ignored.push(path);
                 continue;
             }
@@ -198,7 +305,7 @@ impl Layer {
         };
         if self.entries > ENTRIES_MAX || self.bytes > BYTES_MAX {
             return Err(io::Error::other(format!(
-                "the files exceed {ENTRIES_MAX} entries or {} MiB; use COPY in a Dockerfile",
+                "the files exceed {ENTRIES_MAX} entries or {} MiB; exclude some in .dockerignore, or use a Dockerfile",
                 BYTES_MAX >> 20
             )));
         }
@@ -215,8 +322,7 @@ impl Layer {
                 0 => ("file", 0o644),
                 _ => ("program", 0o755),
             };
-            fs::write(copy, &content)?;
-            fs::set_permissions(copy, Permissions::from_mode(mode))?;
+            write_file(copy, &content, mode)?;
             (kind, content)
         } else {
             let why = "expected a regular file, a directory or a link";
@@ -241,6 +347,18 @@ impl Layer {
 fn is_private(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     matches!(&*name, ".env" | ".git" | ".npmrc") || name.starts_with(".env.") || is_data_dir(path)
+}
+
+/// Derives the modification time from the content. The real time would change the layer with each checkout. A fixed time would
+/// hide a change from web servers, whose `ETag` consists of a file's time and size.
+fn write_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(content)?;
+    file.set_permissions(Permissions::from_mode(mode))?;
+    let hash = Sha256::digest(content);
+    // Up to 17 years, so that the time is in the past.
+    let seconds = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) >> 3;
+    file.set_modified(UNIX_EPOCH + Duration::from_secs(MTIME_MIN + u64::from(seconds)))
 }
 
 fn create_dir(path: &Path) -> io::Result<()> {

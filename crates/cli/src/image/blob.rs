@@ -5,6 +5,7 @@ use std::io::{self, Seek, Write};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use protocol::Space;
 use protocol::package::Digest;
 use sha2::{Digest as _, Sha256};
 
@@ -13,7 +14,6 @@ use super::send::upload_blob;
 use crate::api::Api;
 use crate::console::Console;
 use crate::failure::Failure;
-use crate::options::Options;
 
 /// A compressed blob in a temporary file.
 #[derive(Debug)]
@@ -49,19 +49,13 @@ impl Blob {
     /// Uploads the blob to the space.
     pub(crate) async fn upload(
         self,
-        options: &Options,
+        api: &Api,
+        space: &Space,
         console: &mut Console<'_>,
     ) -> Result<(), Failure> {
-        let api = Api::config(options)?;
         let progress =
             Progress::with_bytes("sending", self.file.metadata()?.len(), console.is_watched);
-        let upload = upload_blob(
-            &api,
-            Some(&options.space),
-            self.sha256,
-            self.file,
-            &progress.bar,
-        );
+        let upload = upload_blob(api, Some(space), self.sha256, self.file, &progress.bar);
         progress.track(Box::pin(upload), console.err).await
     }
 }

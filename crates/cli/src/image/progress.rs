@@ -1,10 +1,11 @@
-//! Shows upload progress: a bar on a terminal, and occasional log lines otherwise.
+//! Shows the progress of a transfer: a bar on a terminal, and occasional log lines otherwise.
 
 use std::io::Write;
 use std::time::Duration;
 
 use bytesize::ByteSize;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use protocol::image::PullProgress;
 use tokio::time::{Instant, timeout};
 
 use crate::failure::Failure;
@@ -33,13 +34,13 @@ impl Progress {
     }
 
     /// Creates a step of known size, with a progress bar if stderr is a terminal.
-    pub(super) fn with_bytes(step: &'static str, bytes: u64, is_watched: bool) -> Self {
+    pub(crate) fn with_bytes(step: &'static str, bytes: u64, is_watched: bool) -> Self {
         let target = if is_watched {
             ProgressDrawTarget::stderr()
         } else {
             ProgressDrawTarget::hidden()
         };
-        let template = "{msg}: {bytes} of {total_bytes} [{bar:40}] {eta} left";
+        let template = "{msg}: {bytes} of {total_bytes}{prefix} [{bar:40}] {eta} left";
         let style =
             ProgressStyle::with_template(template).expect("the template has only known keys");
         let bar = ProgressBar::with_draw_target(Some(bytes), target)
@@ -48,6 +49,14 @@ impl Progress {
             .with_finish(ProgressFinish::AndClear);
         let began = Instant::now();
         Self { step, began, bar }
+    }
+
+    /// Shows how far a pull has come.
+    pub(crate) fn show_pull(&self, pull: PullProgress) {
+        self.bar.set_length(pull.bytes_total);
+        self.bar.set_position(pull.bytes);
+        let layers = format!(", {} of {} layers", pull.layers, pull.layers_total);
+        self.bar.set_prefix(layers);
     }
 
     /// Awaits `work`, logging progress to `err` if no bar is visible.
@@ -80,7 +89,7 @@ impl Progress {
         };
         let done = ByteSize(self.bar.position());
         let total = ByteSize(total);
-        format!("{line}: {done} of {total}")
+        format!("{line}: {done} of {total}{}", self.bar.prefix())
     }
 }
 
@@ -111,5 +120,18 @@ mod tests {
         let first = "still sending after 10 s: 300 B of 900 B";
         assert_eq!(log.lines().next(), Some(first));
         assert_eq!(log.lines().count(), 11, "{log}");
+
+        let pulling = Progress::with_bytes("pulling", 0, false);
+        pulling.show_pull(PullProgress {
+            bytes: 300,
+            bytes_total: 900,
+            layers: 1,
+            layers_total: 4,
+        });
+        let log = log_of(&pulling, 11).await;
+        assert_eq!(
+            log,
+            "still pulling after 10 s: 300 B of 900 B, 1 of 4 layers\n"
+        );
     }
 }

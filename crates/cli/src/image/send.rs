@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -18,11 +17,13 @@ use serde_json::json;
 use tokio::io::AsyncReadExt;
 
 use super::archive::{self, Part};
+use super::export::EngineImage;
 use super::name_query;
 use super::progress::Progress;
 use crate::api::types::MissingBlobs;
 use crate::api::{Api, ApiPath, paths};
 use crate::console::Console;
+use crate::engine::Engine;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
 
@@ -30,42 +31,50 @@ use crate::options::Options;
 pub(crate) const BLOB_TIMEOUT: Duration = Duration::from_hours(1);
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Uploads the image in an archive. The cluster keeps it while a function or version uses it.
+/// Uploads an image that the engine has. The cluster keeps it while a function or version uses it.
 ///
 /// # Errors
-/// When the archive cannot be read, or the node rejects the image.
+/// When the engine cannot export the image within `limit`, or the node rejects it.
 pub(crate) async fn send(
     options: &Options,
+    engine: &Engine,
     image: &str,
-    file: &Path,
+    limit: Duration,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let unreadable = |error: io::Error| {
-        let message = format!("cannot read the saved archive of {image}: {error}");
-        Failure::new(Exit::Failed, message)
-    };
-    let archive = File::open(file).map_err(unreadable)?;
-    let parts = archive::read(&archive).map_err(unreadable)?;
     let api = Api::config(options)?;
     let space = &options.space;
+    let mut exported = None;
+    if let Some(inspected) = EngineImage::inspect(engine, image).await {
+        let missing = missing_blobs(&api, space, &inspected.layers).await?;
+        let exporting = Box::pin(async { Ok(inspected.export(&missing, limit).await) });
+        let parts = Progress::new("exporting")
+            .track(exporting, console.err)
+            .await?;
+        exported = parts.map(|parts| (parts, inspected.layers.len()));
+    }
+    let (mut parts, all) = match exported {
+        Some(exported) => exported,
+        None => {
+            let parts = Box::pin(save(engine, image, limit, console)).await?;
+            let layer_count = parts.len() - 1;
+            (parts, layer_count)
+        }
+    };
 
     let digests: Vec<Digest> = parts.iter().map(|part| part.sha256).collect();
-    let body = json!({ "blobs": digests });
-    let path = paths::missing_blobs(space);
-    let MissingBlobs { blobs } = api.fetch(path.post().json(&body)).await?;
-
-    let lacked = parts.iter().filter(|part| blobs.contains(&part.sha256));
-    let missing: Vec<Part> = lacked.copied().collect();
-    let layers = missing.iter().filter(|part| part.sha256 != digests[0]);
+    let missing = missing_blobs(&api, space, &digests).await?;
+    parts.retain(|part| missing.contains(&part.sha256));
+    let layers = parts.iter().filter(|part| part.sha256 != digests[0]);
     let sent = layers.count();
-    let all = parts.len() - 1;
-    let saved_bytes: u64 = missing.iter().map(Part::size).sum();
+    let saved_bytes: u64 = parts.iter().map(Part::size).sum();
     if sent > 0 {
         let size = ByteSize(saved_bytes);
         writeln!(console.err, "compressing {sent} of {all} layers, {size}")?;
     }
     let progress = Progress::with_bytes("compressing", saved_bytes, console.is_watched);
-    let extracting = extract_all(archive, missing, progress.bar.clone()).map_err(unreadable);
+    let extracting =
+        extract_all(parts, progress.bar.clone()).map_err(|error| unreadable(image, &error));
     let (files, bytes) = progress.track(Box::pin(extracting), console.err).await?;
 
     let size = ByteSize(bytes);
@@ -82,7 +91,7 @@ pub(crate) async fn send(
     progress.track(uploading, console.err).await?;
 
     let body = json!({"digest": format_digest(digests[0]), "keep": false});
-    name_image(options, image, &body, console).await?;
+    name_image(&api, space, image, &body, console).await?;
     writeln!(
         console.err,
         "sent {image} to space {space}: {sent} of {all} layers, {size}"
@@ -90,19 +99,52 @@ pub(crate) async fn send(
     Ok(())
 }
 
+/// Has the engine write the whole image to a temporary file. Returns its configuration, followed by its layers.
+async fn save(
+    engine: &Engine,
+    image: &str,
+    limit: Duration,
+    console: &mut Console<'_>,
+) -> Result<Vec<Part>, Failure> {
+    let dir = tempfile::tempdir().map_err(|error| unreadable(image, &error))?;
+    let file = dir.path().join("image.tar");
+    writeln!(console.err, "saving {image} to send it")?;
+    let saving = Box::pin(engine.save(image, &file, limit));
+    Progress::new("saving").track(saving, console.err).await?;
+    let parts = File::open(&file).and_then(archive::read);
+    parts.map_err(|error| unreadable(image, &error))
+}
+
+fn unreadable(image: &str, error: &io::Error) -> Failure {
+    let message = format!("cannot read the saved archive of {image}: {error}");
+    Failure::new(Exit::Failed, message)
+}
+
+/// Returns the blobs among these that the space lacks.
+pub(crate) async fn missing_blobs(
+    api: &Api,
+    space: &Space,
+    digests: &[Digest],
+) -> Result<Vec<Digest>, Failure> {
+    let body = json!({ "blobs": digests });
+    let call = paths::missing_blobs(space).post().json(&body);
+    let MissingBlobs { blobs } = api.fetch(call).await?;
+    Ok(blobs)
+}
+
 /// Creates a named image from the space's blobs. `body` has its digest.
 ///
 /// # Errors
 /// When a blob is missing, or too few nodes can store the image.
 pub(crate) async fn name_image(
-    options: &Options,
+    api: &Api,
+    space: &Space,
     image: &str,
     body: &serde_json::Value,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let api = Api::config(options)?;
     let query = name_query(image);
-    let call = paths::images(&options.space).put().json(body);
+    let call = paths::images(space).put().json(body);
     let call = call.query(&query).timeout(BLOB_TIMEOUT);
     let progress = Progress::new("waiting for the cluster to store the image");
     let response = progress
@@ -112,16 +154,12 @@ pub(crate) async fn name_image(
 }
 
 /// Extracts the parts on another thread, so that this one can report the progress. Returns their files and the total size.
-async fn extract_all(
-    archive: File,
-    parts: Vec<Part>,
-    bar: ProgressBar,
-) -> io::Result<(Vec<(Digest, File)>, u64)> {
+async fn extract_all(parts: Vec<Part>, bar: ProgressBar) -> io::Result<(Vec<(Digest, File)>, u64)> {
     let task = tokio::task::spawn_blocking(move || {
         let mut files = Vec::new();
         let mut bytes = 0_u64;
         for part in parts {
-            let content = part.extract(&archive, &bar)?;
+            let content = part.extract(&bar)?;
             bytes += content.metadata()?.len();
             files.push((part.sha256, content));
         }

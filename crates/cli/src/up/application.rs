@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
+use super::interrupt::Interrupt;
 use super::{UpArgs, compile, explain, images, secrets, seeds, send_image};
 use crate::api::{Api, ApiPath, is_loopback, paths};
 use crate::app::release;
@@ -38,6 +39,7 @@ struct Deploy<'a> {
     options: &'a Options,
     args: &'a UpArgs,
     application: &'a Application,
+    interrupt: &'a Interrupt,
     commit: Option<String>,
 }
 
@@ -49,6 +51,7 @@ pub(super) async fn run(
     options: &Options,
     args: &UpArgs,
     application: &Application,
+    interrupt: &Interrupt,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
     if args.payload.is_some() {
@@ -78,6 +81,7 @@ pub(super) async fn run(
         options,
         args,
         application,
+        interrupt,
         commit: commit(&application.dir).await,
     };
     if args.process {
@@ -266,6 +270,10 @@ impl Deploy<'_> {
                 send_image(options, args, image, console).await?;
             }
         }
+        self.interrupt.set_outcome(format!(
+            "a release that has begun continues in the cluster; check with `hearth releases {} --space {}`",
+            self.application.name, options.space
+        ));
         let query = if args.immediate { "graceful=false" } else { "" };
         loop {
             let failure = match self.post(spec, query, console).await {

@@ -37,15 +37,14 @@ pub(super) async fn add(
     {
         return Ok(());
     }
+    let api = Api::config(options)?;
     let mut seeds = BTreeMap::<String, Value>::new();
     for function in functions {
-        let live = live_record(options, function.id()).await?;
+        let live = live_record(&api, options, function.id()).await?;
         let volumes = live["volumes"].as_object().into_iter().flatten();
         seeds.extend(volumes.map(|(name, volume)| (name.clone(), volume["seed"].clone())));
     }
-    let VolumeList { mut volumes } = Api::config(options)?
-        .fetch(paths::volumes(&options.space).get())
-        .await?;
+    let VolumeList { mut volumes } = api.fetch(paths::volumes(&options.space).get()).await?;
     volumes.retain(|volume| volume.state != VolumeState::New);
     for function in functions {
         for seed in function.seeds() {
@@ -68,7 +67,7 @@ pub(super) async fn add(
             let blob = Blob::write(|out| write_archive(&seed.dir, out))
                 .map_err(|error| function.seed_error(&seed, &error))?;
             seeds.insert(name.to_owned(), json!(blob.sha256));
-            blob.upload(options, console).await?;
+            blob.upload(&api, &options.space, console).await?;
         }
     }
     // Any of the functions that share a volume may be the one that creates it.

@@ -351,14 +351,15 @@ fn failing_engine_is_reported_with_its_output() {
     for subcommand in ["up", "build"] {
         let outcome = work.with_engine(&server, subcommand, "");
         assert_eq!(outcome.code, 69, "{}", outcome.err);
-        for expected in [
-            "Cannot connect to the daemon",
-            "hearth up --process",
-            "--engine PROGRAM",
-        ] {
+        for expected in ["Cannot connect to the daemon", "--engine PROGRAM"] {
             assert!(outcome.err.contains(expected), "{}", outcome.err);
         }
     }
+    let err = work.with_engine(&server, "up", "").err;
+    assert!(
+        err.contains("`image.steps`") && !err.contains("--process"),
+        "{err}"
+    );
     let nothing = work.path("nothing");
     let outcome = work.run(&server, "build", &format!("--engine {}", nothing.display()));
     assert_eq!(outcome.code, 69, "{}", outcome.err);

@@ -1,5 +1,6 @@
 //! The manifest's `image.steps`, which add to a prebuilt image without a Dockerfile.
 
+use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use serde::Deserialize;
@@ -51,6 +52,11 @@ impl Manifest {
     /// The error for a step, with its file and line. `what` continues the sentence.
     pub fn step_error(&self, index: usize, what: &str) -> Error {
         self.error(&format!("image.steps[{index}] {what}"))
+    }
+
+    /// The error for files that the steps cannot copy.
+    pub fn copy_error(&self, error: &io::Error) -> Error {
+        self.error(&format!("image.steps cannot copy their files: {error}"))
     }
 
     /// Validates the steps without accessing files.

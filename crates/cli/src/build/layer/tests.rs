@@ -19,7 +19,7 @@ fn project() -> (TempDir, Files) {
 fn copies_are_readable_by_everyone_and_keep_their_executable_bit() {
     let (dir, files) = project();
     fs::set_permissions(dir.path().join("init/sql"), Permissions::from_mode(0o700)).unwrap();
-    let layer = Layer::stage("base:1", &files).unwrap();
+    let layer = Layer::stage("base:1", &files, None).unwrap();
     let mode = |name: &str| {
         let metadata = layer.context().join(name).metadata().unwrap();
         metadata.permissions().mode() & 0o777
@@ -37,7 +37,7 @@ fn copies_are_readable_by_everyone_and_keep_their_executable_bit() {
 #[test]
 fn tag_changes_only_with_what_the_image_gets() {
     let (dir, files) = project();
-    let tag = |base: &str| Layer::stage(base, &files).unwrap().tag();
+    let tag = |base: &str| Layer::stage(base, &files, None).unwrap().tag();
     assert_ne!(tag("base:1"), tag("base:2"));
     for (name, text, mode, is_change) in [
         ("app[1].conf", "one", 0o664, false),
@@ -59,7 +59,7 @@ fn directory_brings_neither_credentials_nor_the_targets_of_its_links() {
     write(&init.join(".env"), "PASSWORD=a", 0o600);
     write(&init.join(".git/config"), "token", 0o600);
     symlink("../app[1].conf", init.join("link")).unwrap();
-    let layer = Layer::stage("base:1", &files).unwrap();
+    let layer = Layer::stage("base:1", &files, None).unwrap();
     let copy = layer.context().join("1");
     assert_eq!(layer.private.len(), 2);
     assert!(!copy.join(".env").exists() && !copy.join(".git").exists());
@@ -99,7 +99,7 @@ fn directory_follows_its_own_dockerignore_and_named_paths_are_taken() {
         ("/www", "dist"),
     ];
     let files = files.map(|(target, source)| (target.to_owned(), root.join(source)));
-    let layer = Layer::stage("base:1", &files.into()).unwrap();
+    let layer = Layer::stage("base:1", &files.into(), None).unwrap();
     let copies = Vec::from_iter(layer.copies().map(|(_, copy)| tree(&copy).join(" ")));
     assert_eq!(copies, ["api api/main.js logs logs/keep", ".env", "app.js"]);
     let private = [".env.production", "api/.npmrc"];
@@ -112,7 +112,9 @@ fn directory_follows_its_own_dockerignore_and_named_paths_are_taken() {
 fn invalid_dockerignore_stops_the_build() {
     let (dir, files) = project();
     write(&dir.path().join("init/.dockerignore"), "[key", 0o644);
-    let error = Layer::stage("base:1", &files).unwrap_err().to_string();
+    let error = Layer::stage("base:1", &files, None)
+        .unwrap_err()
+        .to_string();
     assert!(error.contains(".dockerignore: line 1 is"), "{error}");
 }
 
@@ -122,7 +124,11 @@ fn special_and_oversized_files_are_rejected_by_name() {
     let large = dir.path().join("init/large");
     let file = fs::File::create(&large).unwrap();
     file.set_len(BYTES_MAX + 1).unwrap();
-    let error = || Layer::stage("base:1", &files).unwrap_err().to_string();
+    let error = || {
+        Layer::stage("base:1", &files, None)
+            .unwrap_err()
+            .to_string()
+    };
     assert!(error().contains("large: the files exceed"), "{}", error());
     fs::remove_file(large).unwrap();
     std::os::unix::net::UnixListener::bind(dir.path().join("init/socket")).unwrap();
@@ -131,4 +137,35 @@ fn special_and_oversized_files_are_rejected_by_name() {
         "{}",
         error()
     );
+}
+
+#[test]
+fn project_rules_apply_below_it_unless_they_exclude_the_named_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["src/a.py", "src/a.pyc", "src/local.db", "dist/app.js"] {
+        write(&dir.path().join(name), "", 0o644);
+    }
+    let rules = "**/*.pyc\nsrc/local.db\ndist\n";
+    write(&dir.path().join(".dockerignore"), rules, 0o644);
+    let files =
+        Files::from(["dist", "src"].map(|name| (format!("/{name}"), dir.path().join(name))));
+    for (project, expected) in [(Some(dir.path()), "a.py"), (None, "a.py a.pyc local.db")] {
+        let layer = Layer::stage("base:1", &files, project).unwrap();
+        let copies = Vec::from_iter(layer.copies().map(|(_, copy)| tree(&copy).join(" ")));
+        assert_eq!(copies, ["app.js", expected]);
+    }
+}
+
+#[test]
+fn modification_time_changes_only_with_the_content() {
+    let (dir, files) = project();
+    let time_of = |text: &str| {
+        write(&dir.path().join("app[1].conf"), text, 0o644);
+        let layer = Layer::stage("base:1", &files, None).unwrap();
+        let metadata = layer.context().join("0/app.conf").metadata().unwrap();
+        metadata.modified().unwrap()
+    };
+    assert_eq!(time_of("one"), time_of("one"));
+    assert_ne!(time_of("one"), time_of("two"));
+    assert!(time_of("one") >= UNIX_EPOCH + Duration::from_secs(MTIME_MIN));
 }

@@ -82,7 +82,12 @@ impl Incarnation {
                 };
                 let started =
                     start_healthy(&*launch, spec, health, ready_by, &cancel, report).await;
-                started.map_err(|(error, unhealthy)| {
+                started.map_err(|(mut error, unhealthy)| {
+                    let limit = match unhealthy {
+                        Some(_) => registered.start_timeout(start_timeout),
+                        None => listens_within,
+                    };
+                    name_start_timeout(&mut error, now.elapsed(), limit);
                     // Stop in the background, so that waiting calls fail at once. If the stop fails, the next listing
                     // finds the instance.
                     if let Some(launched) = unhealthy {
@@ -156,4 +161,34 @@ async fn has_copy_on_peer(client: &dyn PeerClient, routes: &RouteTable, worker: 
 /// How long a start may take: a little less than `start_timeout`, so that invocations that wait for it still learn why it failed.
 pub(super) fn start_limit(start_timeout: Duration) -> Duration {
     start_timeout - (start_timeout / 16).min(Duration::from_millis(500))
+}
+
+/// Adds the start timeout to the error of a start that has used it up. Starts give up a little early, to report why.
+fn name_start_timeout(error: &mut ProviderError, elapsed: Duration, limit: Duration) {
+    if elapsed + (limit / 4).min(Duration::from_secs(2)) >= limit {
+        error.add_to_cause(&format!(
+            "; the start timeout is {limit:?}, and limits.startTimeoutSeconds changes it"
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_late_failure_names_the_start_timeout() {
+        let named = "silent; the start timeout is 30s, and limits.startTimeoutSeconds changes it";
+        for (seconds, expected) in [(3, "silent"), (28, named)] {
+            let mut error = ProviderError::NotReady {
+                why: "silent; output: a".into(),
+                cause: "silent".into(),
+            };
+            let elapsed = Duration::from_secs(seconds);
+            name_start_timeout(&mut error, elapsed, Duration::from_secs(30));
+            assert!(error.without_output().ends_with(expected), "{error}");
+            let whole = format!("{expected}; output: a");
+            assert!(error.to_string().ends_with(&whole), "{error}");
+        }
+    }
 }

@@ -291,7 +291,7 @@ impl Cgroup {
     }
 
     /// Whether the kernel killed a process for lack of memory.
-    pub(crate) fn has_oom_kill(&self) -> bool {
+    pub fn has_oom_kill(&self) -> bool {
         let events = self.read(match self {
             Self::V1(_) => "memory.oom_control",
             Self::V2(_) => "memory.events",

@@ -3,6 +3,7 @@
 
 mod recovery;
 
+use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,6 +23,12 @@ const STEADY_AFTER: Duration = Duration::from_secs(5);
 /// How long a check tries to connect to a worker whose start timeout has passed.
 const CHECK_TIME_MIN: Duration = Duration::from_secs(2);
 
+/// Explains why a running instance does not accept connections.
+pub trait Diagnose: Debug + Send + Sync {
+    /// Returns clauses that each begin with a semicolon, or nothing.
+    fn diagnose(&self) -> String;
+}
+
 /// A running worker. Only a release check invokes it, and succeeds if the worker is still running and listening on its
 /// port.
 #[derive(Debug)]
@@ -33,6 +40,8 @@ pub struct WorkerInstance {
     port: Option<u16>,
     /// The end of its start timeout, unless it was adopted.
     ready_by: Option<Instant>,
+    started: Instant,
+    diagnosis: Option<Box<dyn Diagnose>>,
 }
 
 impl WorkerInstance {
@@ -42,6 +51,8 @@ impl WorkerInstance {
             address: None,
             port: None,
             ready_by: None,
+            started: Instant::now(),
+            diagnosis: None,
         }
     }
 
@@ -52,6 +63,11 @@ impl WorkerInstance {
             port: function.private_port(),
             ..Self::new(end)
         }
+    }
+
+    /// Sets what explains a failed check of its port.
+    pub fn set_diagnosis(&mut self, diagnosis: impl Diagnose + 'static) {
+        self.diagnosis = Some(Box::new(diagnosis));
     }
 
     /// Waits until it accepts a connection or is steady. One that does not listen keeps running: a database may be recovering, and
@@ -95,12 +111,18 @@ impl WorkerInstance {
             .unwrap_or(deadline)
             .max(Instant::now() + CHECK_TIME_MIN);
         match wait_ready(address, until.min(ready_until(deadline)), self.end.wait()).await {
-            Err(NotReady::TimedOut(last)) => Err(Error::StartFailed {
-                why: format!(
-                    "nothing listened on port {port} in time ({last}); a worker with a `port` must listen on 0.0.0.0:{port}, not on \
-                     127.0.0.1 or localhost; remove the field if it takes no connections, or raise limits.startTimeoutSeconds"
-                ),
-            }),
+            Err(NotReady::TimedOut(last)) => {
+                let seconds = self.started.elapsed().as_secs();
+                let diagnosis = self.diagnosis.as_deref().map(Diagnose::diagnose);
+                let diagnosis = diagnosis.unwrap_or_default();
+                Err(Error::StartFailed {
+                    why: format!(
+                        "nothing listened on port {port} after {seconds} s ({last}){diagnosis}; a worker with a `port` must listen on \
+                         0.0.0.0:{port}, not on 127.0.0.1 or localhost; remove the field if it takes no connections, or raise \
+                         limits.startTimeoutSeconds"
+                    ),
+                })
+            }
             Ok(_) => wait_until_recovered(port, address, ready_until(deadline)).await,
             Err(NotReady::Ended(_)) => Ok(()),
         }

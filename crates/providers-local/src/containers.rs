@@ -3,6 +3,8 @@
 #[cfg(any(feature = "docker", feature = "native"))]
 pub(crate) mod bytecode;
 pub(crate) mod credentials;
+#[cfg(any(feature = "docker", feature = "native"))]
+pub(crate) mod diagnosis;
 pub(crate) mod disk;
 pub(crate) mod firewall;
 #[cfg(any(feature = "docker", feature = "native"))]
@@ -120,6 +122,13 @@ pub(crate) const NAME_SERVERS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The default of a durable function, as on AWS. Python's SDK starts a thread for each item of a map.
 const WORKFLOW_THREADS: i64 = 1024;
+
+/// How the C library, Python and Java report that they cannot start a thread or process, in lower case.
+const THREAD_ERRORS: [&str; 3] = [
+    "resource temporarily unavailable",
+    "can't start new thread",
+    "unable to create native thread",
+];
 
 /// The variables of the `lambda` contract that describe the image and not the instance.
 const LAMBDA_DEFAULTS: [&str; 4] = [
@@ -262,7 +271,11 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
         );
     }
     if why.starts_with("nothing listened") && !protocol::hint::shows_rejected_login(tail) {
-        hints.push_str("; listen on 0.0.0.0:$PORT, not on 127.0.0.1 or localhost, or set the field `port` to the program's port; for a slow start, raise limits.startTimeoutSeconds");
+        hints.push_str("; listen on 0.0.0.0:$PORT, not on 127.0.0.1 or localhost, or set the field `port` to the program's port");
+    }
+    // An engine removes the cgroup of a container that has exited, so only the output is left.
+    if !why.contains("limits.threads") && THREAD_ERRORS.iter().any(|error| text.contains(error)) {
+        hints.push_str("; the program may have reached limits.threads");
     }
     if why.contains("exit code 0") && function.contract() == Some(Contract::Http) {
         hints.push_str("; the program must stay in the foreground, not become a daemon");
@@ -276,7 +289,7 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
         Some(if function.ineffective_capability().is_some() {
             "in the native runtime, some of the listed sandbox.capabilities need sandbox.userNamespace = false"
         } else {
-            "all capabilities are dropped unless sandbox.capabilities lists them"
+            "the container has only the capabilities in sandbox.capabilities, and programs such as sudo cannot gain others"
         })
     } else if !sandbox.network
         && (text.contains("network is unreachable") || text.contains("name resolution"))
@@ -331,6 +344,7 @@ mod tests {
             ("nothing listened on port 80", "up", "the field `port`"),
             ("it ended with exit code 0", "up", "foreground"),
             ("it ended with exit code 2", "bad port $PORT", "sh -c"),
+            ("exit code 1", "can't start new thread", "limits.threads"),
         ] {
             let error = start_failed(&function, why, tail).to_string();
             let (cause, output) = error.split_once("; the end of its output: ").unwrap();

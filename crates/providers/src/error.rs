@@ -190,6 +190,19 @@ impl Error {
         }
     }
 
+    /// Adds a clause to the cause of a failed start, in front of the output tail. Other errors do not change.
+    pub fn add_to_cause(&mut self, clause: &str) {
+        match self {
+            Self::StartFailed { why } => why.push_str(clause),
+            Self::NotReady { why, cause } | Self::InitFailed { why, cause, .. } => {
+                let tail = why.strip_prefix(cause.as_str()).unwrap_or_default();
+                *why = format!("{cause}{clause}{tail}");
+                cause.push_str(clause);
+            }
+            _ => {}
+        }
+    }
+
     /// Returns the message without the output tail, for the function's logs, which already contain that output.
     pub fn without_output(&self) -> String {
         match self {

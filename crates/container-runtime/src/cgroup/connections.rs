@@ -1,6 +1,6 @@
-//! Lists the network connections that the processes of a cgroup have opened.
+//! Lists the network connections and ports that the processes of a cgroup have opened.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -18,37 +18,53 @@ impl Cgroup {
     /// # Errors
     /// When it has no process, or the socket tables cannot be read.
     pub fn outgoing_connections(&self) -> io::Result<Vec<SocketAddr>> {
-        let pid = self.processes().pop().ok_or(ErrorKind::NotFound)?;
-        let read =
-            |name: &str| fs::read_to_string(format!("/proc/{}/net/{name}", pid.as_raw_pid()));
-        let mut remotes = Vec::new();
-        for protocol in ["tcp", "udp"] {
-            let mut table = read(protocol)?;
-            match read(&format!("{protocol}6")) {
-                Ok(ipv6) => table.push_str(&ipv6),
-                // The kernel has no IPv6.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
-            }
-            remotes.extend(outgoing(&table));
-        }
+        let mut remotes = outgoing(&self.socket_table("tcp")?);
+        remotes.extend(outgoing(&self.socket_table("udp")?));
         Ok(remotes)
+    }
+
+    /// The TCP addresses that are listening in its network namespace.
+    ///
+    /// # Errors
+    /// When it has no process, or the socket tables cannot be read.
+    pub fn listening_addresses(&self) -> io::Result<BTreeSet<SocketAddr>> {
+        let table = self.socket_table("tcp")?;
+        let listening = sockets(&table).filter(|(.., state)| *state == LISTEN);
+        Ok(listening.map(|(local, ..)| local).collect())
+    }
+
+    /// The sockets of a protocol, for IPv4 and IPv6.
+    fn socket_table(&self, protocol: &str) -> io::Result<String> {
+        let pid = self.processes().pop().ok_or(ErrorKind::NotFound)?;
+        let path = format!("/proc/{}/net/{protocol}", pid.as_raw_pid());
+        let mut table = fs::read_to_string(&path)?;
+        match fs::read_to_string(format!("{path}6")) {
+            Ok(ipv6) => table.push_str(&ipv6),
+            // The kernel has no IPv6.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        Ok(table)
     }
 }
 
-fn outgoing(table: &str) -> Vec<SocketAddr> {
-    let sockets = table.lines().filter_map(|line| {
+/// The local address, remote address and state of each socket.
+fn sockets(table: &str) -> impl Iterator<Item = (SocketAddr, SocketAddr, &str)> {
+    table.lines().filter_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
         let local = parse_address(fields.next()?)?;
         let remote = parse_address(fields.next()?)?;
-        Some((local.port(), remote, fields.next()?))
-    });
-    let listening: HashSet<u16> = (sockets.clone())
-        .filter_map(|(port, _, state)| (state == LISTEN).then_some(port))
+        Some((local, remote, fields.next()?))
+    })
+}
+
+fn outgoing(table: &str) -> Vec<SocketAddr> {
+    let listening: HashSet<u16> = sockets(table)
+        .filter_map(|(local, _, state)| (state == LISTEN).then_some(local.port()))
         .collect();
-    sockets
-        .filter(|(port, _, state)| {
-            matches!(*state, ESTABLISHED | SYN_SENT) && !listening.contains(port)
+    sockets(table)
+        .filter(|(local, _, state)| {
+            matches!(*state, ESTABLISHED | SYN_SENT) && !listening.contains(&local.port())
         })
         .map(|(_, remote, _)| remote)
         .collect()

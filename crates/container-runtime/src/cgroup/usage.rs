@@ -39,6 +39,11 @@ impl Cgroup {
         self.read_field("cpu.stat", "nr_throttled")
     }
 
+    /// The most processes and threads that it may have; `None` if it is gone or has no limit.
+    pub fn pids_limit(&self) -> Option<u64> {
+        self.read_number("pids.max")
+    }
+
     fn read_number(&self, file: &str) -> Option<u64> {
         self.read(file).ok()?.trim().parse().ok()
     }

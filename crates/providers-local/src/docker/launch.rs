@@ -12,17 +12,19 @@ use contracts::exit::out_of_memory;
 use contracts::lambda::Server;
 use contracts::ready::{NotReady, wait_ready_in};
 use contracts::stdio::describe_exit;
-use contracts::worker::WorkerInstance;
+use contracts::worker::{Diagnose, WorkerInstance};
 use contracts::{HttpInstance, InstanceExit};
 use protocol::function::Contract;
 use protocol::{Function, InstanceId, Phases, Workload};
 use tokio::time::Instant;
 
 use super::body::{ContainerParameters, body};
+use super::disk::cgroup_of;
 use super::engine::CallError;
 use super::guard::Guard;
 use super::reach::{self, PortCheck, Route};
 use super::{Docker, diagnostics, fault, image, lambda, logs, name, oom, sandbox, tmp, volumes};
+use crate::containers::diagnosis::Diagnosis;
 use crate::containers::user::{passwd_entry, passwd_file};
 use crate::containers::{
     PORT_DEFAULT, micros, package, port, prefer_image_variables, start_failed, start_timeout_error,
@@ -326,9 +328,11 @@ async fn wait_until_ready(
             Arc::clone(end),
         ))
     };
+    let diagnosis = || Diagnosis::new(function, cgroup_of(&inspected));
     let ready = match route {
         _ if !Workload::of(function).takes_calls() => {
             let mut worker = WorkerInstance::at(function, address, Arc::clone(end));
+            worker.set_diagnosis(diagnosis());
             let started = worker.wait_until_started(until, ended).await;
             started
                 .map(|()| Arc::new(worker) as Arc<dyn Invoke>)
@@ -349,8 +353,9 @@ async fn wait_until_ready(
         }
         Err(NotReady::TimedOut(last)) => {
             let why = format!(
-                "nothing listened on port {} in time ({last})",
-                port(function)
+                "nothing listened on port {} in time ({last}){}",
+                port(function),
+                diagnosis().diagnose()
             );
             let output = tokio::time::timeout_at(report_at, logs::tail(docker, id)).await;
             Err(start_failed(function, &why, &output.unwrap_or_default()))

@@ -27,6 +27,7 @@ use super::networks::Network;
 use super::program::{command_template, issue_token};
 use super::{Native, start_error};
 use crate::callers::InstanceToken;
+use crate::containers::diagnosis::thread_limit_note;
 use crate::containers::{environment, port};
 use crate::output::{InstanceLog, Pipes, RunningInvocations, Writer, now_us};
 use crate::{Error, Invoke, ProviderEvent};
@@ -298,6 +299,7 @@ impl Instance {
         });
         let is_requested = self.terminate.is_cancelled();
         let was_idle = self.running.is_idle();
+        let threads = thread_limit_note(&self.cgroup);
         let mut instances = native.0.instances.lock();
         match (&log, self.disk.why.get()) {
             (_, Some(why)) => self.end.record_out_of_disk(why),
@@ -309,7 +311,7 @@ impl Instance {
                 self.end.record_out_of_memory(&why);
             }
             _ => {
-                let why = format!("the instance ended with exit code {}", exit.code);
+                let why = format!("the instance ended with exit code {}{threads}", exit.code);
                 self.end.record_exit(exit.code.into(), &why);
             }
         }

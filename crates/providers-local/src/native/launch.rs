@@ -8,7 +8,7 @@ use container::Cgroup;
 use contracts::exit::BROKEN_RUNTIME;
 use contracts::lambda::{InstanceAccess, Server};
 use contracts::ready::{NotReady, ready_until, wait_ready_in};
-use contracts::worker::WorkerInstance;
+use contracts::worker::{Diagnose, WorkerInstance};
 use protocol::{Function, Phases, Workload};
 use tokio::time::Instant;
 
@@ -17,6 +17,7 @@ use super::adopt::Labels;
 use super::instance::Instance;
 use super::program::{self, StartedProgram};
 use crate::callers::InstanceToken;
+use crate::containers::diagnosis::Diagnosis;
 use crate::containers::{micros, port, start_failed};
 use crate::{Error, Invoke, LaunchSpec, LaunchedInstance};
 
@@ -102,8 +103,10 @@ async fn wait_until_ready(
     until: Instant,
 ) -> Result<Arc<dyn Invoke>, String> {
     let address = instance.socket_address(function)?;
+    let diagnosis = || Diagnosis::new(function, Some(instance.cgroup.clone()));
     if !Workload::of(function).takes_calls() {
         let mut worker = WorkerInstance::at(function, address, Arc::clone(&instance.end));
+        worker.set_diagnosis(diagnosis());
         worker
             .wait_until_started(until, instance.wait_for_exit())
             .await?;
@@ -114,8 +117,9 @@ async fn wait_until_ready(
         Ok(stream) => Ok(instance.http(native, function, address, Some(stream))),
         Err(NotReady::Ended(why)) => Err(why),
         Err(NotReady::TimedOut(last)) => Err(format!(
-            "nothing listened on port {} in time ({last})",
-            port(function)
+            "nothing listened on port {} in time ({last}){}",
+            port(function),
+            diagnosis().diagnose()
         )),
     }
 }

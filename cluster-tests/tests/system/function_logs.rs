@@ -26,7 +26,7 @@ async fn exit_timeout_and_memory_limit_of_a_process_are_in_logs() {
         ),
         (
             Record::process("hang", "crash").timeout_ms(1_000),
-            "the function ran longer than its limit of 1000 ms (limits.timeoutMs) and was stopped; its instance is stopped",
+            "the function ran longer than its limit of 1000 ms (limits.timeoutMs); its instance is stopped",
         ),
         (
             Record::process("oom", "crash").memory_mb(64),

@@ -131,17 +131,13 @@ pub enum Error {
         why: String,
     },
     /// The run was over its time limit and was stopped.
-    #[error(
-        "the function ran longer than its limit of {timeout_ms} ms (limits.timeoutMs) and was stopped"
-    )]
+    #[error("the function ran longer than its limit of {timeout_ms} ms (limits.timeoutMs)")]
     TimedOut {
         /// The limit.
         timeout_ms: u64,
     },
     /// A streamed answer paused for longer than its limit, and the run was stopped.
-    #[error(
-        "the function sent no response data for {idle_timeout:?} (limits.stream_idle_timeout) and was stopped"
-    )]
+    #[error("the function sent no response data for {idle_timeout:?} (limits.stream_idle_timeout)")]
     Silent {
         /// The limit.
         idle_timeout: std::time::Duration,

@@ -41,8 +41,7 @@ async fn failed_start_is_in_function_output() {
 async fn timeout_is_in_function_output_with_fate_of_instance() {
     let node = TestNode::start().await;
     node.provider.delay_runs(Duration::from_mins(1));
-    let begin =
-        "the function ran longer than its limit of 1000 ms (limits.timeoutMs) and was stopped";
+    let begin = "the function ran longer than its limit of 1000 ms (limits.timeoutMs)";
     for (id, concurrency, end) in [
         ("one", 1, "; its instance is stopped"),
         (

@@ -293,7 +293,7 @@ async fn a_slow_function_times_out_and_its_connection_is_closed() {
         .unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the function ran longer than its limit of 50 ms (limits.timeoutMs) and was stopped"
+        "the function ran longer than its limit of 50 ms (limits.timeoutMs)"
     );
     wait_until_closed(&closed).await;
 }

@@ -96,9 +96,7 @@ pub(crate) async fn check_outputs(provider: &impl Launch, function: &Arc<Functio
             talk,
             Outcome::Timeout,
             None,
-            Some(
-                "the function ran longer than its limit of 2000 ms (limits.timeoutMs) and was stopped",
-            ),
+            Some("the function ran longer than its limit of 2000 ms (limits.timeoutMs)"),
         ),
     ] {
         let (output, ended) = run_for_output(provider, function, payload).await;

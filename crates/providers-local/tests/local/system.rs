@@ -314,7 +314,7 @@ async fn a_stdio_function_runs_once_an_invocation() {
     assert_eq!(failed.to_string(), "the function failed: exit code 9: boom");
     assert_eq!(
         run("sleep 60000").await.1.unwrap_err().to_string(),
-        "the function ran longer than its limit of 2000 ms (limits.timeoutMs) and was stopped"
+        "the function ran longer than its limit of 2000 ms (limits.timeoutMs)"
     );
     assert_matches!(
         run("flood").await.1,

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use boxed_async::boxed_async;
 use http1::{
-    AnswerOptions, Content, ExchangeOutcome, Pool, RequestTimeouts, write_content_length,
-    write_field,
+    AnswerOptions, Content, ExchangeOutcome, Pool, RequestTimeouts, write_field,
+    write_request_length,
 };
 use protocol::invocation::{AnswerRule, Body, RequestStream, StreamKind};
 use protocol::{Function, Invocation, Reply};
@@ -143,10 +143,10 @@ impl Shared {
             )
             .expect("writing to a Vec succeeds");
         }
+        let method = call.map_or("POST", |call| &call.method);
         match invocation.request_stream().map(|stream| stream.kind) {
-            // Sent for an empty payload too, since some servers would wait for one otherwise.
-            None => write_content_length(request, invocation.payload.len() as u64),
-            Some(StreamKind::Length(length)) => write_content_length(request, length),
+            None => write_request_length(request, method, invocation.payload.len() as u64),
+            Some(StreamKind::Length(length)) => write_request_length(request, method, length),
             Some(StreamKind::Chunked) => {
                 request.extend_from_slice(b"transfer-encoding: chunked\r\n");
             }

@@ -24,6 +24,6 @@ pub use self::client::{
     Connection, Content, Duplex, DuplexError, Error, ExchangeOutcome, Pool, RequestTimeouts,
     SendProgress, SendState, is_out_of_sockets, peek,
 };
-pub use self::output::{Output, write_content_length, write_field};
+pub use self::output::{Output, write_content_length, write_field, write_request_length};
 pub use self::timer::Timer;
 pub use self::when_woken::WhenWoken;

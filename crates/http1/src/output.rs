@@ -112,3 +112,11 @@ pub fn write_content_length(head: &mut Vec<u8>, length: u64) {
         length.format_into(&mut digits).as_bytes(),
     );
 }
+
+/// Writes the `content-length` of a request. Without a body, only the methods that expect one get it (RFC 9110, section
+/// 8.6), because some servers take the header for a body.
+pub fn write_request_length(head: &mut Vec<u8>, method: &str, length: u64) {
+    if length > 0 || matches!(method, "POST" | "PUT" | "PATCH") {
+        write_content_length(head, length);
+    }
+}

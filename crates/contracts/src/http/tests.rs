@@ -480,3 +480,36 @@ async fn first_connection_is_closed_if_the_server_has_other_clients() {
         assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof, "{fields}");
     }
 }
+
+#[test]
+fn request_without_a_body_has_a_length_only_if_its_method_expects_one() {
+    let instance = instance("127.0.0.1:1".parse().unwrap());
+    for (method, payload, expected) in [
+        ("GET", "", None),
+        ("DELETE", "", None),
+        ("OPTIONS", "", None),
+        ("DELETE", "ab", Some("2")),
+        ("POST", "", Some("0")),
+        ("PUT", "", Some("0")),
+        ("PATCH", "", Some("0")),
+    ] {
+        let call = protocol::invocation::Call {
+            method: method.into(),
+            ..Default::default()
+        };
+        let invocation = Invocation {
+            call: Some(Arc::new(call)),
+            ..invocation(payload)
+        };
+        let bounds = RequestTimeouts::new(Duration::from_secs(1), invocation.deadline);
+        let mut head = Vec::new();
+        instance
+            .shared
+            .write_head(&mut head, &invocation, bounds, None);
+        let head = String::from_utf8(head).unwrap();
+        let length = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length: "));
+        assert_eq!(length, expected, "{head}");
+    }
+}

@@ -12,8 +12,8 @@ use config::settings::HttpSettings;
 use http::Uri;
 use http_client::{OutboundPolicy, find_forbidden};
 use http1::{
-    AnswerOptions, Connection, ExchangeOutcome, Pool, RequestTimeouts, write_content_length,
-    write_field,
+    AnswerOptions, Connection, ExchangeOutcome, Pool, RequestTimeouts, write_field,
+    write_request_length,
 };
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
@@ -277,7 +277,7 @@ impl PlainRoute {
         if call.is_none_or(|call| call.headers.get("user-agent").is_none()) {
             write_field(request, "user-agent", USER_AGENT.as_bytes());
         }
-        write_content_length(request, invocation.payload.len() as u64);
+        write_request_length(request, method, invocation.payload.len() as u64);
         request.extend_from_slice(b"\r\n");
     }
 }

@@ -28,7 +28,7 @@ pub(super) const NAMES: [&str; 3] = [KEPT, WARM, WAKE];
 const SITES: u32 = 40;
 /// More sites than fit without sleep.
 const REFERENCE_SITES: u32 = 8;
-const CALLS: u32 = 120;
+const CALLS: u32 = 60;
 
 const SETTINGS: [(&str, &str); 1] = [("HEARTH_EXECUTOR__MEMORY_MAX", "3GiB")];
 
@@ -153,10 +153,7 @@ async fn call_sites(sandbox: &Sandbox, may_sleep: bool) -> anyhow::Result<Outcom
             .wake_ms
             .extend((state == "sleeping").then_some(took));
     }
-    let cluster = node
-        .cluster()
-        .await
-        .map_err(|error| anyhow::anyhow!("{error:?}"))?;
+    let cluster = node.cluster().await.map_err(anyhow::Error::msg)?;
     outcome.instances = cluster.nodes[0].instances;
     Ok(outcome)
 }

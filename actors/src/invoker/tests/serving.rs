@@ -119,7 +119,7 @@ async fn peer_that_is_full_of_sleeping_instances_can_start_one() {
     load.sleeping_mb = 1000;
     node.set_members([peer]).await;
     node.peers
-        .script(&node_id("n2"), [PeerStep::answer("served")]);
+        .script(&node_id("n2"), [PeerStep::reply("served")]);
     let invoker = &node.running.control.invoker;
     assert_eq!(
         &*invoker.invoke(node.request("echo", "")).await.unwrap().node,

@@ -71,6 +71,9 @@ pub struct PullRequest {
     /// The absolute paths of the directories to which the client will add files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub directories: Vec<String>,
+    /// Describes the directories as the lowest layers leave them, if the client will replace all but this many.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layers: Option<usize>,
 }
 
 /// Reads the `VOLUME` paths from the configuration of an image.

@@ -118,8 +118,9 @@ impl<'a> Images<'a> {
         let has_admin_name = names
             .iter()
             .any(|name| name.sha256 == sha256 && name.by_admin);
+        let paths = request.directories.clone();
         let (configuration, directories) =
-            Box::pin(packages.inspect_image(space, sha256, request.directories.clone())).await?;
+            Box::pin(packages.inspect_image(space, sha256, paths, request.layers)).await?;
         Ok(PulledImage {
             digest: format_digest(sha256),
             configuration,

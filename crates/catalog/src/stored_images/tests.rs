@@ -204,6 +204,7 @@ async fn pull(catalog: &Catalog, space: &str, image: &str) -> Result<PulledImage
     let request = PullRequest {
         image: image.to_owned(),
         directories: Vec::new(),
+        layers: None,
     };
     catalog
         .images()

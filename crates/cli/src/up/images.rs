@@ -346,7 +346,7 @@ impl<'a> Preparation<'a> {
         let existing = live.or_else(|| pulled.map(|other| &other.image));
         let reused = existing.map_or(0, |image| self.reusable_steps(&image.pin, pin));
         let layer_count = existing.map(|image| image.pin.layers + steps.layer_count(reused));
-        // The live image's last layer then describes the directories, so that the node reads no other.
+        // The whole live image then has the right directories, and nodes of version 0.2 reject `layers`.
         let has_same_steps =
             live.is_some_and(|live| live.pin.steps == pin.steps && reused == pin.steps.len());
         let copies = steps.copies().into_iter().chain(files.copies());

@@ -110,6 +110,7 @@ impl Packages {
     }
 
     /// Returns the configuration of an image whose blobs a space has, and the directories that lead to each path.
+    /// With `layer_count`, only that many of the lowest layers count.
     ///
     /// # Errors
     /// When a blob is missing or invalid, or a path cannot be resolved.
@@ -118,6 +119,7 @@ impl Packages {
         space: &Space,
         sha256: Digest,
         paths: Vec<String>,
+        layer_count: Option<usize>,
     ) -> Result<(String, BTreeMap<String, Vec<ImageDirectory>>), Error> {
         if paths.len() > PATHS_MAX {
             return Err(Error::Invalid(format!(
@@ -127,11 +129,13 @@ impl Packages {
         }
         let image = self.assemble_image(Some(space), sha256).await?;
         let config = self.open_blob(Some(space), image.config).await?;
-        let layers = if paths.is_empty() {
-            &[]
-        } else {
-            image.layers.as_slice()
-        };
+        let all = image.layers.len();
+        let count = layer_count.unwrap_or(all);
+        let layers = image
+            .layers
+            .get(..count)
+            .ok_or_else(|| Error::Invalid(format!("layers is {count}, expected at most {all}")))?;
+        let layers = if paths.is_empty() { &[] } else { layers };
         let directories = Box::pin(self.read_directories(space, layers)).await?;
         self.blocking(move |_| {
             let mut resolved = BTreeMap::new();

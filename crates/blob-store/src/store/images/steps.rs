@@ -185,7 +185,7 @@ impl StepEntry<'_> {
         }
         let sha256 = self.upload_configuration(Some(layer)).await?;
         let (_, directories) =
-            Box::pin(self.packages.inspect_image(self.space, sha256, paths)).await?;
+            Box::pin(self.packages.inspect_image(self.space, sha256, paths, None)).await?;
         let bytes = encode(&directories).len();
         if bytes > DIRECTORIES_BYTES_MAX {
             return Err(Error::Invalid(format!(

@@ -633,10 +633,23 @@ async fn inspection_of_a_new_top_layer_reads_no_lower_layer() {
         }
         let paths = vec!["/srv/app".to_owned()];
         let own = space();
-        let inspecting = node.packages.inspect_image(&own, digest(&config), paths);
+        let inspecting = node
+            .packages
+            .inspect_image(&own, digest(&config), paths, None);
         let (_, directories) = Box::pin(inspecting).await.unwrap();
         let owners: Vec<_> = directories["/srv/app"].iter().map(|dir| dir.uid).collect();
         assert_eq!(owners, [7, uid]);
+        let of_lowest = |count: usize| {
+            let paths = vec!["/srv/app".to_owned()];
+            Box::pin(
+                node.packages
+                    .inspect_image(&own, digest(&config), paths, Some(count)),
+            )
+        };
+        let (_, directories) = of_lowest(1).await.unwrap();
+        assert_eq!(directories["/srv/app"][1].uid, 0);
+        let error = of_lowest(3).await.unwrap_err().to_string();
+        assert!(error.contains("layers is 3, expected at most 2"), "{error}");
         // Reading the base again would now give another owner.
         fs::write(node.packages.0.blobs.path().join(&name), layer("srv", 8)).unwrap();
     }

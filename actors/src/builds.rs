@@ -182,6 +182,8 @@ impl Builds {
         let mut deadline = Instant::now() + wait_timeout;
         let mut restarts = 0;
         let mut last_note = String::new();
+        // Each of these nodes is tried only once, because the step may have filled its disk.
+        let mut unable = HashMap::<Option<NodeId>, String>::new();
         loop {
             // An identical step may have finished during the wait.
             if let Some(built) = self.runner.read_cache(step).await? {
@@ -190,6 +192,10 @@ impl Builds {
             let mut may_retry = false;
             let mut reasons = Vec::new();
             for (node, name) in self.candidates() {
+                if let Some(reason) = unable.get(&node) {
+                    reasons.push(reason.clone());
+                    continue;
+                }
                 let attempt = match &node {
                     Some(peer) => self.run_on_peer(peer, id, step).await,
                     None => Box::pin(self.runner.run(step, events)).await,
@@ -210,16 +216,12 @@ impl Builds {
                         restarts += 1;
                         deadline = Instant::now() + wait_timeout;
                         may_retry = true;
-                        note(
-                            events,
-                            format!(
-                                "the step starts again, because it was interrupted on {reason}"
-                            ),
-                        )
-                        .await;
+                        note(events, format!("the step was interrupted on {reason}")).await;
                     }
                     StepError::Busy(_) => may_retry = true,
-                    StepError::Unable(_) => {}
+                    StepError::Unable(_) => {
+                        unable.insert(node, reason.clone());
+                    }
                 }
                 reasons.push(reason);
             }

@@ -10,7 +10,7 @@ use config::settings::BuildsSettings;
 use protocol::build::{BuiltStep, StepEvent, own_architecture};
 use protocol::image::StoredImage;
 use protocol::{ErrorCode, InstanceKey};
-use providers::{BuildLimit, BuildLimits, BuildStep, Launch, StepOutcome};
+use providers::{BuildLimit, BuildLimits, BuildStep, BuiltLayer, Launch, StepOutcome};
 use tokio::sync::mpsc;
 
 use super::queue::SpaceQueue;
@@ -30,6 +30,7 @@ const OUTPUT_BYTES_MAX: usize = 32 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const DRAINING: &str = "it is draining";
+const PREEMPTED: &str = "a function needs its memory";
 
 /// Runs build steps on this node.
 #[derive(Debug)]
@@ -97,50 +98,32 @@ impl StepRunner {
         self.check_suitable(&**launch, step).await?;
         let (reservation, memory_mb) = self.reserve(step).await?;
         let (output, mut printed) = mpsc::channel::<Bytes>(1);
-        // This part never waits for the client, so a client that stops reading holds no memory beyond the time limit.
         let build = async move {
             let command = async {
                 let parent = entry.parent().await?;
                 let layers = parent.layers.clone();
-                let outcome = launch
-                    .build_step(self.describe(step, parent, memory_mb), output)
-                    .await;
-                Ok((
-                    layers,
-                    outcome.map_err(|error| StepError::Unable(error.to_string()))?,
-                ))
+                let step = self.describe(step, parent, memory_mb);
+                Ok::<_, StepError>((layers, into_layer(launch.build_step(step, output).await)?))
             };
-            let finished: Result<_, StepError> = tokio::select! {
+            let (parent, layer) = tokio::select! {
                 finished = Box::pin(command) => finished,
-                () = reservation.preempted.cancelled() => Err(StepError::Interrupted("a function needs its memory".to_owned())),
+                () = reservation.preempted.cancelled() => Err(StepError::Interrupted(PREEMPTED.to_owned())),
                 () = until(|| self.is_leaving()) => Err(StepError::Interrupted(DRAINING.to_owned())),
-            };
-            // The reservation is held until the result is cached, so that an identical step that waits finds it.
-            let stored = match finished? {
-                (parent, StepOutcome::Built(layer)) => {
-                    Box::pin(entry.write(parent, layer.blob, layer.file)).await
-                }
-                (
-                    _,
-                    StepOutcome::Failed {
-                        code,
-                        limit,
-                        reason,
-                    },
-                ) => {
-                    return Err(StepError::Failed(describe_failure(code, limit, reason)));
-                }
-            };
+            }?;
+            // The reservation makes an identical step wait until this result is cached, unless a function needs the memory.
+            let mut write = Box::pin(entry.write(parent, layer.blob, layer.file));
+            let written = reservation.preempted.run_until_cancelled(&mut write).await;
             drop(reservation);
-            stored.map_err(StepError::from)
+            let written = match written {
+                Some(written) => written,
+                None => write.await,
+            };
+            written.map_err(StepError::from)
         };
+        let name = &self.node_name;
         let forward = async {
-            let name = &self.node_name;
-            note(
-                events,
-                format!("running on node {name} with {memory_mb} MiB of memory"),
-            )
-            .await;
+            let place = format!("running on node {name} with {memory_mb} MiB of memory");
+            note(events, place).await;
             while let Some(bytes) = printed.recv().await {
                 for piece in bytes.chunks(OUTPUT_BYTES_MAX) {
                     // The caller notices a client that has left.
@@ -148,7 +131,11 @@ impl StepRunner {
                 }
             }
         };
+        // Only `forward` waits for the client, so one that stops reading holds no memory beyond the time limit.
         let (built, ()) = tokio::join!(Box::pin(build), forward);
+        if let Err(StepError::Unable(why)) = &built {
+            note(events, format!("node {name} cannot finish the step: {why}")).await;
+        }
         built
     }
 
@@ -270,13 +257,23 @@ pub(super) async fn until(holds: impl Fn() -> bool) {
     }
 }
 
-fn describe_failure(code: i64, limit: Option<BuildLimit>, reason: Option<String>) -> String {
-    let why = reason.unwrap_or_else(|| format!("the step exited with code {code}"));
-    match limit {
-        Some(BuildLimit::Memory) => format!("{why} (builds.memory, or what the node could spare)"),
-        Some(BuildLimit::Disk) => format!("{why} (builds.disk)"),
-        Some(BuildLimit::Time) => format!("{why} (builds.timeout)"),
-        Some(BuildLimit::Threads) | None => why,
+fn into_layer(outcome: Result<StepOutcome, providers::Error>) -> Result<BuiltLayer, StepError> {
+    match outcome.map_err(|error| StepError::Unable(error.to_string()))? {
+        StepOutcome::Built(layer) => Ok(layer),
+        StepOutcome::Failed {
+            code,
+            limit,
+            reason,
+        } => {
+            let why = reason.unwrap_or_else(|| format!("the step exited with code {code}"));
+            let setting = match limit {
+                Some(BuildLimit::Memory) => " (builds.memory, or what the node could spare)",
+                Some(BuildLimit::Disk) => " (builds.disk)",
+                Some(BuildLimit::Time) => " (builds.timeout)",
+                Some(BuildLimit::Threads) | None => "",
+            };
+            Err(StepError::Failed(why + setting))
+        }
     }
 }
 

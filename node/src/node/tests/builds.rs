@@ -264,6 +264,26 @@ async fn step_starts_again_if_a_function_needs_its_memory_or_its_node_is_drained
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_that_fails_is_not_tried_again_while_another_is_busy() {
+    let mut cluster = Cluster::start().await;
+    let client = cluster.client(0);
+    let busy = cluster.enable_builds(1);
+    set_duration(&busy, 10);
+    let other = send(&client, "blog", json!({})).await;
+    wait_for_steps(&busy, 1).await;
+    let failing = cluster.enable_builds(0);
+    failing.fail_next_start(providers::Error::node_fault("the disk is full"));
+    let moved = build(&client, "shop", json!({})).await;
+    assert!(
+        !moved.result().1 && moved.notes.contains("the disk is full"),
+        "{moved:?}"
+    );
+    assert_eq!(failing.take_build_steps().len(), 1);
+    drop(other);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn step_ends_on_both_sides_of_a_partition() {
     let mut cluster = Cluster::new(NODE_MEMORY_MB, true);
     cluster.start_node(0).await;

@@ -264,6 +264,27 @@ async fn step_starts_again_if_a_function_needs_its_memory_or_its_node_is_drained
 }
 
 #[tokio::test(start_paused = true)]
+async fn step_that_is_interrupted_three_times_fails() {
+    let mut cluster = Cluster::start().await;
+    let client = cluster.client(0);
+    let runtime = cluster.enable_builds(0);
+    set_duration(&runtime, 600);
+    let response = send(&client, "shop", json!({})).await;
+    for _ in 0..3 {
+        wait_for_steps(&runtime, 1).await;
+        assert!(
+            client
+                .try_take_memory(0, "blog", NODE_MEMORY_MB)
+                .await
+                .unwrap()
+        );
+    }
+    let error = Transcript::read(response).await.error;
+    assert!(error.contains("interrupted repeatedly"), "{error}");
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_fails_is_not_tried_again_while_another_is_busy() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client(0);

@@ -1,4 +1,4 @@
-//! `hearth new`: creates a directory with a working function or application, its tests and its Dockerfile.
+//! `hearth new`: creates a directory with a working function or application, and its tests.
 
 use std::fs;
 use std::io;
@@ -16,7 +16,7 @@ const EXAMPLES: &str = "\
 Examples:
   hearth new --lang python hello
   cd hello
-  # With a container engine, or without one on a local node.
+  # As a container, or as a process on a local node.
   hearth up
   hearth up --process
   # A workflow, which `hearth dev` runs.
@@ -116,7 +116,7 @@ pub(crate) fn run(
          cd {name}\n  \
          {test:width$}  # run the test\n  \
          {up:width$}  # build the image, and register and invoke the function\n  \
-         {process:width$}  # the same without a container engine, as a local command",
+         {process:width$}  # the same without a container, on the node of `hearth dev`",
         files = files.join(", "),
         code = args.lang.code(),
         up = "hearth up",

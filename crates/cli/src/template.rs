@@ -57,7 +57,6 @@ const PYTHON: &[File] = files!("python" with sdk::PYTHON:
     "test_main.py" from "test_main.py",
     "requirements.txt" from "requirements.txt",
     "install.sh" from "install.sh",
-    "Dockerfile" from "Dockerfile",
     ".dockerignore" from "dockerignore",
     ".gitignore" from "gitignore",
     "README.md" from "README.md",
@@ -68,8 +67,8 @@ const NODE: &[File] = files!("node" with sdk::NODE:
     "server.js" from "server.js",
     "server.test.js" from "server.test.js",
     "package.json" from "package.json.template",
+    "package-lock.json" from "package-lock.json.template",
     "install.sh" from "install.sh",
-    "Dockerfile" from "Dockerfile",
     ".dockerignore" from "dockerignore",
     ".gitignore" from "gitignore",
     "README.md" from "README.md",
@@ -90,7 +89,6 @@ const PYTHON_WORKFLOW: &[File] = files!("python-workflow" with sdk::PYTHON:
     "main.py" from "main.py",
     "requirements.txt" from "requirements.txt",
     "install.sh" from "../python/install.sh",
-    "Dockerfile" from "Dockerfile",
     ".dockerignore" from "../python/dockerignore",
     ".gitignore" from "../python/gitignore",
     "README.md" from "README.md",
@@ -100,8 +98,8 @@ const NODE_WORKFLOW: &[File] = files!("node-workflow" with sdk::NODE:
     "main.mjs" from "main.mjs",
     "runtime.mjs" from "runtime.mjs",
     "package.json" from "package.json.template",
+    "package-lock.json" from "../node/package-lock.json.template",
     "install.sh" from "../node/install.sh",
-    "Dockerfile" from "Dockerfile",
     ".dockerignore" from "../node/dockerignore",
     ".gitignore" from "../node/gitignore",
     "README.md" from "README.md",
@@ -111,9 +109,9 @@ const TYPESCRIPT: &[File] = files!("typescript" with sdk::TYPESCRIPT:
     "main.ts" from "main.ts",
     "main.test.ts" from "main.test.ts",
     "package.json" from "package.json.template",
+    "package-lock.json" from "../node/package-lock.json.template",
     "tsconfig.json" from "tsconfig.json.template",
     "install.sh" from "../node/install.sh",
-    "Dockerfile" from "Dockerfile",
     ".dockerignore" from "../node/dockerignore",
     ".gitignore" from "../node/gitignore",
     "README.md" from "README.md",
@@ -126,7 +124,6 @@ const PYTHON_APP: &[File] = files!("python-app" with sdk::PYTHON:
     "test_app.py" from "test_app.py",
     "requirements.txt" from "requirements.txt",
     "install.sh" from "../python/install.sh",
-    "Dockerfile" from "Dockerfile",
     ".dockerignore" from "../python/dockerignore",
     ".gitignore" from "../python/gitignore",
     "README.md" from "README.md",
@@ -139,9 +136,9 @@ const TYPESCRIPT_APP: &[File] = files!("typescript-app" with sdk::TYPESCRIPT:
     "app.test.ts" from "app.test.ts",
     "runtime.mjs" from "../node-workflow/runtime.mjs",
     "package.json" from "package.json.template",
+    "package-lock.json" from "../node/package-lock.json.template",
     "tsconfig.json" from "../typescript/tsconfig.json.template",
     "install.sh" from "../node/install.sh",
-    "Dockerfile" from "Dockerfile",
     ".dockerignore" from "../node/dockerignore",
     ".gitignore" from "../node/gitignore",
     "README.md" from "README.md",
@@ -229,6 +226,16 @@ fn host_label(id: &FunctionId) -> String {
 mod tests {
     use super::*;
 
+    const WITH_STEPS: [&[File]; 7] = [
+        PYTHON,
+        PYTHON_APP,
+        PYTHON_WORKFLOW,
+        NODE,
+        NODE_WORKFLOW,
+        TYPESCRIPT,
+        TYPESCRIPT_APP,
+    ];
+
     #[test]
     fn packages_are_named_as_their_tools_want() {
         let check = |id: &str, expected: &str| {
@@ -262,7 +269,6 @@ mod tests {
             let has = |path: &str| language.files().iter().any(|file| file.path == path);
             for path in [
                 "hearth.toml",
-                "Dockerfile",
                 ".dockerignore",
                 ".gitignore",
                 "README.md",
@@ -297,32 +303,53 @@ mod tests {
         }
     }
 
-    /// Images run as an unprivileged user, and declare their port.
+    fn text_of(files: &[File], path: &str) -> &'static str {
+        files.iter().find(|file| file.path == path).unwrap().text
+    }
+
+    /// The `image` table of a function's manifest, or of an application's defaults.
+    fn image_of(files: &[File]) -> toml::Value {
+        let manifest: toml::Value = toml::from_str(text_of(files, "hearth.toml")).unwrap();
+        manifest.get("defaults").unwrap_or(&manifest)["image"].clone()
+    }
+
     #[test]
     fn images_do_not_run_as_root() {
-        for language in Language::value_variants() {
-            let dockerfile = language
-                .files()
-                .iter()
-                .find(|file| file.path == "Dockerfile");
-            let text = dockerfile.unwrap().text;
-            let last = text.rsplit("FROM ").next().unwrap();
-            assert!(last.contains("\nUSER 65532:65532\n"), "{language:?}");
-            assert!(last.contains("\nEXPOSE 8080\n"), "{language:?}");
+        for files in [RUST, GO] {
+            let last = text_of(files, "Dockerfile").rsplit("FROM ").next().unwrap();
+            assert!(last.contains("\nUSER 65532:65532\n"), "{last}");
+            assert!(last.contains("\nEXPOSE 8080\n"), "{last}");
+        }
+        for files in WITH_STEPS {
+            assert_eq!(image_of(files)["user"].as_str(), Some("65532:65532"));
+        }
+    }
+
+    #[test]
+    fn templates_with_steps_run_with_and_without_containers() {
+        for files in WITH_STEPS {
+            let dir = tempfile::tempdir().unwrap();
+            for file in files {
+                let text = file.render(&"hello".parse().unwrap());
+                std::fs::write(dir.path().join(file.path), text).unwrap();
+            }
+            let mut project = manifest::Project::read(dir.path(), None).unwrap();
+            for function in project.functions_mut() {
+                assert!(function.has_steps(), "{}", function.id());
+                function.check_build_inputs().unwrap();
+                function.process().unwrap();
+            }
         }
     }
 
     #[test]
     fn python_images_compile_the_standard_library_first_and_the_sources_last() {
         for files in [PYTHON, PYTHON_APP, PYTHON_WORKFLOW] {
-            let dockerfile = files.iter().find(|file| file.path == "Dockerfile");
-            let stage = dockerfile.unwrap().text.rsplit("FROM ").next().unwrap();
-            let steps: Vec<_> = stage
-                .lines()
-                .filter(|line| line.starts_with("RUN ") || line.starts_with("COPY "))
-                .collect();
-            assert!(steps[0].contains("get_path('stdlib')"), "{stage}");
-            assert_eq!(steps.last(), Some(&"RUN python3 -m compileall -q ."));
+            let image = image_of(files);
+            let steps = image["steps"].as_array().unwrap();
+            assert!(steps[0].to_string().contains("stdlib"), "{image}");
+            let last = steps.last().unwrap()["run"].as_str();
+            assert_eq!(last, Some("python3 -m compileall -q ."));
         }
     }
 

@@ -319,12 +319,46 @@ impl Api {
     /// # Errors
     /// When no response begins in time, or its status is not 2xx.
     pub(crate) async fn open<T>(&self, call: Call<T>) -> Result<Response, Failure> {
+        self.open_if(call, |response| response.status().is_success())
+            .await
+    }
+
+    /// Sends a request that switches to another protocol. Returns `None` if the node, or a proxy in front of it, does not
+    /// support that.
+    ///
+    /// # Errors
+    /// When no response begins in time, or the node rejects the request for another reason.
+    pub(crate) async fn upgrade(
+        &self,
+        call: Call,
+        protocol: &'static str,
+    ) -> Result<Option<reqwest::Upgraded>, Failure> {
+        let call = call
+            .header("connection", &HeaderValue::from_static("upgrade"))
+            .header("upgrade", &HeaderValue::from_static(protocol));
+        let response = self.open_if(call, |response| {
+            response.status() == reqwest::StatusCode::NOT_IMPLEMENTED
+                || !response.headers().contains_key("x-hearth-error")
+        });
+        let response = response.await?;
+        if response.status() != reqwest::StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(None);
+        }
+        let upgraded = response.upgrade().await.map(Some);
+        upgraded.map_err(|error| self.connection_lost(&self.base(), &error))
+    }
+
+    async fn open_if<T>(
+        &self,
+        call: Call<T>,
+        is_expected: fn(&Response) -> bool,
+    ) -> Result<Response, Failure> {
         let call = call.0;
         let limit = self.timeout.unwrap_or(call.timeout);
         let method = call.method.clone();
         let exchange = async {
             let response = self.send(call).await?;
-            if response.status().is_success() {
+            if is_expected(&response) {
                 return Ok(response);
             }
             Err(self.read(response, &method).await?.failure())

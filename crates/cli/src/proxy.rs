@@ -2,20 +2,26 @@
 
 use std::io;
 use std::net::Ipv4Addr;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use clap::Args;
 use futures_util::stream::{self, FuturesUnordered};
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use protocol::FunctionId;
-use protocol::one_off::{ConnectRequest, JsonLines, RunInput, RunOutput, json_line};
+use protocol::one_off::{ConnectRequest, json_line};
+use protocol::tunnel::{DATA_BYTES_MAX, Decoder, Encoding, Message, UPGRADE_PROTOCOL};
+use reqwest::Upgraded;
+use support::root_cause;
+use support::tunnel::read_message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::api::{Api, paths};
+use crate::api::{Api, Call, paths};
 use crate::console::Console;
 use crate::failure::{Exit, Failure};
 use crate::options::Options;
@@ -33,14 +39,10 @@ Examples:
 Exit codes:
   1 rejected or failed, 64 invalid usage, 69 no response, 77 not authorised, or no longer";
 
-/// The most bytes in one line. Their base64 must fit into the node's limit for a line.
-const PIECE_BYTES: usize = 64 * 1024;
 /// Further clients wait in the listener's queue.
 const CONNECTIONS_MAX: usize = 256;
-/// The node sends a line every 10 s.
+/// The node sends a message every 10 s.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// After this much silence, an empty line keeps proxies from closing the connection.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A node rejects a revoked credential at once.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The node waits for a function that is starting.
@@ -66,6 +68,8 @@ struct Target<'a> {
     options: &'a Options,
     args: &'a ProxyArgs,
     api: Api,
+    /// Cleared once a node of version 0.2, or a proxy, has not switched protocols.
+    tries_upgrade: AtomicBool,
 }
 
 /// Relays connections until the caller loses access.
@@ -91,6 +95,7 @@ pub(crate) async fn run(
         options,
         args,
         api: Api::config(options)?,
+        tries_upgrade: AtomicBool::new(true),
     };
     // A mistake should show now, and not in the client's first connection.
     drop(target.connect(stream::empty()).await?);
@@ -126,29 +131,52 @@ pub(crate) async fn run(
 }
 
 impl Target<'_> {
+    fn first_line(&self) -> Bytes {
+        json_line(&ConnectRequest {
+            port: self.args.port,
+        })
+    }
+
+    fn call(&self, body: reqwest::Body) -> Call {
+        let call = paths::connect(&self.options.space, &self.args.function).post();
+        call.body("application/x-ndjson", body)
+            .timeout(CONNECT_TIMEOUT)
+    }
+
+    /// Opens a connection that carries lines.
     async fn connect(
         &self,
         input: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Result<reqwest::Response, Failure> {
-        let first = json_line(&ConnectRequest {
-            port: self.args.port,
-        });
-        let body = reqwest::Body::wrap_stream(stream::iter([Ok(first)]).chain(input));
-        let call = paths::connect(&self.options.space, &self.args.function).post();
-        self.api
-            .open(
-                call.body("application/x-ndjson", body)
-                    .timeout(CONNECT_TIMEOUT),
-            )
-            .await
+        let lines = stream::iter([Ok(self.first_line())]).chain(input);
+        let call = self.call(reqwest::Body::wrap_stream(lines));
+        self.api.open(call).await
+    }
+
+    /// Opens a connection that carries frames, if that is supported.
+    async fn upgrade(&self) -> Result<Option<Upgraded>, Failure> {
+        if !self.tries_upgrade.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let call = self.call(self.first_line().into());
+        let node = self.api.upgrade(call, UPGRADE_PROTOCOL).await?;
+        self.tries_upgrade.store(node.is_some(), Ordering::Relaxed);
+        Ok(node)
     }
 
     async fn relay(&self, client: TcpStream) -> Result<(), Failure> {
         client.set_nodelay(true)?;
         let (from_client, mut to_client) = client.into_split();
         let relayed = async {
-            let response = self.connect(input_lines(from_client)).await?;
-            self.write_output(response, &mut to_client).await
+            let outcome = if let Some(node) = self.upgrade().await? {
+                relay_frames(node, from_client, &mut to_client).await
+            } else {
+                let input = read_input(from_client, Encoding::RequestLines);
+                let lines = self.connect(input).await?.bytes_stream();
+                let lines = lines.map_err(io::Error::other);
+                write_output(lines, Encoding::ResponseLines, &mut to_client).await
+            };
+            outcome.map_err(|error| Failure::new(Exit::Failed, root_cause(&error)))
         };
         let Err(failure) = relayed.await else {
             return Ok(());
@@ -163,46 +191,81 @@ impl Target<'_> {
             _ => Err(failure),
         }
     }
+}
 
-    async fn write_output(
-        &self,
-        mut response: reqwest::Response,
-        client: &mut OwnedWriteHalf,
-    ) -> Result<(), Failure> {
-        let broken = |why: String| Failure::new(Exit::Failed, why);
-        let mut lines = JsonLines::default();
-        loop {
-            match lines.take().map_err(broken)? {
-                Some(RunOutput::Stdout(bytes) | RunOutput::Stderr(bytes)) => {
-                    // A client may leave without reading everything.
-                    if client.write_all(&bytes).await.is_err() {
-                        return Ok(());
-                    }
-                }
-                Some(RunOutput::Exit(_)) => return Ok(()),
-                Some(RunOutput::Error(why)) => return Err(broken(why)),
-                None => {
-                    let piece = self.api.next_chunk(&mut response, SILENCE_MAX).await?;
-                    lines.push(
-                        &piece
-                            .ok_or_else(|| broken("the node closed the connection".to_owned()))?,
-                    );
-                }
+async fn relay_frames(
+    node: Upgraded,
+    from_client: OwnedReadHalf,
+    to_client: &mut OwnedWriteHalf,
+) -> io::Result<()> {
+    let (from_node, mut to_node) = tokio::io::split(node);
+    let sending = async {
+        let mut frames = pin!(read_input(from_client, Encoding::Frames));
+        while let Some(frame) = frames.try_next().await? {
+            // The node's output says why it has closed the connection.
+            if to_node.write_all(&frame).await.is_err() || to_node.flush().await.is_err() {
+                break;
             }
         }
+        io::Result::Ok(())
+    };
+    let frames = stream::try_unfold(from_node, |mut node| async move {
+        let mut piece = BytesMut::with_capacity(DATA_BYTES_MAX);
+        let count = node.read_buf(&mut piece).await?;
+        io::Result::Ok((count > 0).then(|| (piece.freeze(), node)))
+    });
+    tokio::select! {
+        Err(error) = sending => Err(error),
+        outcome = write_output(frames, Encoding::Frames, to_client) => outcome,
     }
 }
 
-/// Streams a client's bytes as lines, until it closes its direction.
-fn input_lines(client: OwnedReadHalf) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-    stream::try_unfold(client, |mut client| async move {
-        let mut piece = BytesMut::with_capacity(PIECE_BYTES);
-        let line = match timeout(KEEP_ALIVE_INTERVAL, client.read_buf(&mut piece)).await {
-            Ok(Ok(0)) => return Ok(None),
-            Ok(Ok(_)) => json_line(&RunInput::Stdin(piece.freeze())),
-            Ok(Err(error)) => return Err(error),
-            Err(_) => Bytes::from_static(b"\n"),
+/// Streams a client's bytes as messages, until it closes its direction.
+fn read_input(
+    client: OwnedReadHalf,
+    encoding: Encoding,
+) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
+    stream::try_unfold(Some(client), move |client| async move {
+        let Some(mut client) = client else {
+            return io::Result::Ok(None);
         };
-        Ok(Some((line, client)))
+        let message = read_message(&mut client).await?;
+        let still_open = (message != Message::Eof).then_some(client);
+        Ok(Some((encoding.encode(message), still_open)))
     })
 }
+
+/// Passes the function's bytes to the client, until the node has finished the connection.
+async fn write_output(
+    output: impl Stream<Item = io::Result<Bytes>>,
+    encoding: Encoding,
+    client: &mut OwnedWriteHalf,
+) -> io::Result<()> {
+    let mut output = pin!(output);
+    let mut decoder = Decoder::new(encoding);
+    loop {
+        match decoder.take().map_err(io::Error::other)? {
+            Some(Message::Data(bytes)) => {
+                // A client may leave without reading everything.
+                if client.write_all(&bytes).await.is_err() {
+                    return Ok(());
+                }
+            }
+            Some(Message::Eof) => break,
+            Some(Message::Error(why)) => return Err(io::Error::other(why)),
+            None => match timeout(SILENCE_MAX, output.try_next()).await {
+                Ok(Ok(Some(piece))) => decoder.push(&piece),
+                Ok(Ok(None)) => return Err(io::Error::other("the node closed the connection")),
+                Ok(Err(error)) => return Err(error),
+                Err(_) => return Err(io::Error::other("the node has stopped responding")),
+            },
+        }
+    }
+    // This fails only if the client has left. Otherwise it may still be sending.
+    let _ = client.shutdown().await;
+    while let Ok(Some(_)) = output.try_next().await {}
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

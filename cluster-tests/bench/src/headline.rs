@@ -33,23 +33,29 @@ const NO_GROUPS: Reference = Reference::Own("no groups");
 
 /// In the order of the table and the chart.
 #[rustfmt::skip]
-pub(super) static HEADLINES: [Headline; 53] = [
+pub(super) static HEADLINES: [Headline; 59] = [
     row("main_traefik_c64_rps", "Main job: throughput", TRAEFIK).target(AtLeast(1.5)),
     row("main_traefik_paced_p50", "Main job: p50 at half load", TRAEFIK),
     row("main_traefik_paced_p99", "Main job: p99 at half load", TRAEFIK),
-    row("main_nginx_c64_rps", "Main job: throughput", NGINX).target(AtLeast(0.95)).pgo_target(AtLeast(1.1)),
+    row("main_nginx_c64_rps", "Main job: throughput", NGINX).target(AtLeast(0.95)).pgo_target(AtLeast(1.2)),
     row("main_nginx_c64_cpu_us", "Main job: CPU time per call", NGINX),
     row("main_nginx_paced_p50", "Main job: p50 at half load", NGINX),
     row("main_nginx_paced_p99", "Main job: p99 at half load", NGINX),
     row("main_nginx_burst_rps", "Main job: bursts of 720 calls", NGINX).target(AtLeast(1.0)),
+    row("main_domain_c64_rps", "Main job through a domain", NGINX).target(AtLeast(0.9)),
+    row("main_url_c64_rps", "Main job through /function/NAME", NGINX).target(AtLeast(0.9)),
     row("warm_c1_added", "Local call: added latency", NGINX),
     row("warm_paced_p99", "Local call: p99 at a steady rate", NGINX),
     row("forward_c1_added", "Forwarded call: added latency", NGINX),
     row("forward_c64_rps", "Forwarded call: throughput", NGINX).target(AtLeast(0.9)),
-    row("http_event_100k_c64_rps", "HTTP event of 100 kB: throughput", NGINX),
+    row("warm_100k_c64_cpu_us", "Call with 100 kB of JSON: CPU time", NGINX).target(AtMost(2.5)),
+    row("http_event_100k_c64_rps", "HTTP event of 100 kB: throughput", NGINX).target(AtLeast(0.4)),
+    row("tls_round_trips", "TLS handshake with X25519", NGINX).target(AtMost(1.0)),
     row("domain_https_c64_rps", "Website over HTTP/2: throughput", NGINX).target(AtLeast(1.0)),
     row("domain_100k_c64_rps", "Web page of 100 kB: throughput", NGINX).target(AtLeast(0.8)),
     row("pgbench_c8_tps", "PostgreSQL on another node: throughput", HAPROXY).target(AtLeast(0.9)),
+    row("proxy_cpu_us", "hearth proxy: CPU time", NGINX).target(AtMost(4.0)),
+    row("logs_tail_kb", "hearth logs --tail 10: download", Reference::Own("the API")).target(AtMost(3.0)),
     row("cold_start_python", "Cold start of the Python template", Reference::Own("without bytecode")).target(AtMost(0.35)),
     row("cold_start_second_node", "Its first start on a second node", Reference::Own("first node")).target(AtMost(1.2)),
     row("cold_start_native", "Cold start of a tiny program", Reference::Peer("crun")),

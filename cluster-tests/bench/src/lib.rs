@@ -31,6 +31,7 @@ mod jobs;
 mod jwt;
 mod lambda;
 mod load;
+mod log_tail;
 mod loss;
 mod machine;
 mod main_job;
@@ -40,6 +41,7 @@ mod nodes;
 mod overload;
 mod part;
 mod payload;
+mod port_proxy;
 mod private_names;
 mod processor_time;
 mod proxies;
@@ -114,6 +116,10 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
         main_job::burst::measure(selection, cores, report).await
     })
     .await?;
+    run.part(&main_job::proxied::NAMES, async |report| {
+        main_job::proxied::measure(selection, cores, report).await
+    })
+    .await?;
     for comparison in cell::Comparison::all() {
         run.part(&comparison.names(), async |report| {
             warm::measure(comparison, selection, cores, report).await
@@ -128,6 +134,11 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
         transfers::measure(selection, cores, report).await
     })
     .await?;
+    run.part(&[port_proxy::NAME], async |report| {
+        port_proxy::measure(selection, cores, report).await
+    })
+    .await?;
+    run.part(&[log_tail::NAME], log_tail::measure).await?;
     run.part(&variants::names(), async |report| {
         variants::measure(selection, cores, report).await
     })

@@ -3,6 +3,7 @@
 
 pub(super) mod burst;
 mod cluster;
+pub(super) mod proxied;
 mod references;
 mod servers;
 
@@ -113,8 +114,8 @@ async fn add_round(
     selection: &Selection,
     cores: &Cores,
 ) -> anyhow::Result<()> {
-    servers.warm_up(CALLERS, cores).await?;
     let sides = servers.sides();
+    Servers::warm_up(&sides, CALLERS, cores).await?;
     // All sides share this load, so that Hearth has one throughput.
     let length = selection.short_length;
     let shape = Shape::Closed(CALLERS);

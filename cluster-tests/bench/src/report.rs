@@ -285,7 +285,7 @@ mod tests {
         };
         let at_least = |bound| Some(Target::AtLeast(bound));
         assert_eq!(target("main_nginx_c64_rps", false, None), at_least(0.95));
-        assert_eq!(target("main_nginx_c64_rps", true, None), at_least(1.1));
+        assert_eq!(target("main_nginx_c64_rps", true, None), at_least(1.2));
         assert_eq!(target("main_traefik_c64_rps", true, None), at_least(1.5));
         assert_eq!(target("raw_c64_rps", false, None), None);
         assert_eq!(target("raw_c64_rps", false, Some("old")), at_least(1.0));

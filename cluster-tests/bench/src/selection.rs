@@ -214,6 +214,8 @@ fn names() -> Vec<String> {
     let fixed = emit::NAMES
         .iter()
         .chain(&main_job::burst::NAMES)
+        .chain(&main_job::proxied::NAMES)
+        .chain(&[super::port_proxy::NAME, super::log_tail::NAME])
         .chain(&domain::NAMES)
         .chain(&super::transfers::NAMES)
         .chain(&aws::NAMES)

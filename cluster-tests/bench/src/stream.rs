@@ -10,10 +10,13 @@ use anyhow::{Context, ensure};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_256_GCM_SHA384;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, ProtocolVersion, SignatureScheme};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, Error, HandshakeKind, ProtocolVersion, SignatureScheme,
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -36,9 +39,29 @@ pub(super) enum Stream {
 
 impl Tls {
     pub(super) fn new(host: &'static str, transport: Transport) -> anyhow::Result<Self> {
+        Self::with_groups(host, transport, vec![X25519])
+    }
+
+    /// The round trips of a handshake in which the client, like OpenSSL 3.0, lists several curves and sends a key for X25519.
+    pub(super) async fn count_round_trips(address: SocketAddr) -> anyhow::Result<f64> {
+        let groups = vec![X25519, SECP256R1, SECP384R1];
+        let Self { config, name } = Self::with_groups("localhost", Transport::Http1, groups)?;
+        let stream = TcpStream::connect(address).await?;
+        let stream = TlsConnector::from(config).connect(name, stream).await?;
+        Ok(match stream.get_ref().1.handshake_kind() {
+            Some(HandshakeKind::FullWithHelloRetryRequest) => 2.0,
+            _ => 1.0,
+        })
+    }
+
+    fn with_groups(
+        host: &'static str,
+        transport: Transport,
+        kx_groups: Vec<&'static dyn SupportedKxGroup>,
+    ) -> anyhow::Result<Self> {
         let provider = CryptoProvider {
             cipher_suites: vec![TLS13_AES_256_GCM_SHA384],
-            kx_groups: vec![aws_lc_rs::kx_group::X25519],
+            kx_groups,
             ..support::tls::provider()
         };
         let verifier = Arc::new(AnyCertificate(provider.signature_verification_algorithms));

@@ -1,5 +1,5 @@
 //! The time that TLS 1.3 adds to a warm call on a persistent connection: to a node, and to nginx before the same function,
-//! alternating.
+//! alternating. Also the round trips of a handshake.
 
 use anyhow::{Context, ensure};
 use cluster_tests::ports::Ports;
@@ -22,9 +22,10 @@ use super::{nodes, progress};
 
 const ADDED: &str = "tls_added";
 const CPU_ADDED: &str = "tls_c16_cpu_added";
+const ROUND_TRIPS: &str = "tls_round_trips";
 
 /// The rows of this part.
-pub(super) const NAMES: [&str; 2] = [ADDED, CPU_ADDED];
+pub(super) const NAMES: [&str; 3] = [ADDED, CPU_ADDED, ROUND_TRIPS];
 
 /// The number of callers when measuring the servers' processor time.
 const CALLERS: usize = 16;
@@ -75,6 +76,12 @@ pub(super) async fn measure(
         for (side, label) in SIDES.into_iter().enumerate() {
             report.detail_of_rounds(name, label, &rounds.samples(side));
         }
+    }
+    if selection.wants(ROUND_TRIPS) {
+        let (_servers, [_, node, _, nginx]) = Box::pin(start()).await?;
+        let ours = Tls::count_round_trips(node.subject.address).await?;
+        let theirs = Tls::count_round_trips(nginx.subject.address).await?;
+        report.row(Row::compared(ROUND_TRIPS, ours, theirs, "round trips", 1));
     }
     cores.release()
 }

@@ -37,14 +37,14 @@ const KINDS: [Kind; 4] = [
 ];
 
 pub(super) const WEBSOCKET_PATH: &str = "/websocket";
-const MIB: usize = 1 << 20;
+pub(super) const MIB: usize = 1 << 20;
 const UPLOAD_BYTES: usize = 4 * MIB;
 const ROUNDS: usize = 7;
 /// What each server transfers in a round.
 const ROUND_BYTES: usize = 200 * MIB;
 
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+pub(super) enum Kind {
     Upload,
     Download,
     /// Messages of a MiB from or to the client, each answered by an empty one.
@@ -92,7 +92,7 @@ pub(super) async fn measure(
 }
 
 /// Transfers at least [`ROUND_BYTES`] over one connection, and returns how many.
-async fn transfer(address: SocketAddr, kind: Kind) -> anyhow::Result<usize> {
+pub(super) async fn transfer(address: SocketAddr, kind: Kind) -> anyhow::Result<usize> {
     let mut stream = BufReader::new(TcpStream::connect(address).await?);
     stream.get_ref().set_nodelay(true)?;
     let head = |line: &str, fields: &str| {

@@ -5,10 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
+use bytes::Bytes;
 use cluster_tests::node::{Node, NodeOptions};
 use cluster_tests::sandbox::Sandbox;
 use cluster_tests::wait::{eventually, outage};
-use serde_json::Value;
+use http::Method;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::caller::{Expected, Transport};
@@ -55,7 +57,8 @@ impl Cluster {
         let certificate = Certificate::write(dir.path())?;
         let sandbox = Box::pin(start_nodes(binary, &certificate)).await;
         let record = site::container_record(cores)?.concurrency(slots);
-        sandbox.register(&record.on_nodes_with("home", "yes")).await;
+        let record = record.event_format("raw").on_nodes_with("home", "yes");
+        sandbox.register(&record).await;
 
         let tls = Tls::new("localhost", Transport::Http1)?;
         let nodes = sandbox.nodes();
@@ -104,6 +107,53 @@ impl Cluster {
         Side::of_nodes(self.subject.clone(), &self.nodes())
     }
 
+    /// The same call through `/function/NAME`.
+    pub(super) fn url_side(&self) -> Side {
+        Side::of_nodes(self.proxied("/function/bench"), &self.nodes())
+    }
+
+    /// Creates a domain for the function, and returns the same call through it. Clients of a domain need no token.
+    pub(super) async fn domain_side(&self) -> anyhow::Result<Side> {
+        let nodes = self.nodes();
+        let domain = json!({ "name": site::HOST, "functionId": FUNCTION });
+        let path = "/v1/spaces/default/domains";
+        let answer = nodes[0].config(Method::POST, path, Some(&domain)).await;
+        ensure!(answer.status == 201, "{path}: {answer:?}");
+        let subject = Subject {
+            address: nodes[0].events_address(),
+            other_addresses: nodes[1..].iter().map(Node::events_address).collect(),
+            host: site::HOST,
+            authorization: None,
+            ..self.proxied("/")
+        };
+        for node in &nodes {
+            let probe = Subject {
+                address: node.events_address(),
+                ..subject.clone()
+            };
+            eventually("the domain is served", READY_WITHIN, || async {
+                let (head, body) = load::once(&probe).await?;
+                ensure!(body == ANSWER, "{head:?} {body:?}");
+                Ok(())
+            })
+            .await;
+        }
+        Ok(Side::of_nodes(subject, &nodes))
+    }
+
+    /// The measured call without the envelope of `/invoke`.
+    pub(super) fn proxied(&self, path: &'static str) -> Subject {
+        Subject {
+            path,
+            body: Payload::Small.bytes(),
+            expected: Expected::Exact {
+                body: Bytes::from_static(ANSWER),
+                headers: &[],
+            },
+            ..self.subject.clone()
+        }
+    }
+
     /// Checks that the first node still runs the same container, and that no node has started another.
     pub(super) async fn check_container(&self) -> anyhow::Result<()> {
         let now = instances(&self.nodes()).await?;
@@ -133,7 +183,9 @@ async fn start_nodes(binary: Option<&Path>, certificate: &Certificate) -> Sandbo
         .env("HEARTH_CLUSTER__PHI_THRESHOLD", "20")
         .env("HEARTH_CLUSTER__PROBE_INTERVAL", "10s")
         .env("HEARTH_TLS__FUNCTIONS__CERT_FILE", &chain)
-        .env("HEARTH_TLS__FUNCTIONS__KEY_FILE", &key);
+        .env("HEARTH_TLS__FUNCTIONS__KEY_FILE", &key)
+        .env("HEARTH_TLS__EVENTS__CERT_FILE", &chain)
+        .env("HEARTH_TLS__EVENTS__KEY_FILE", &key);
     builder
         .node(home)
         .node(peer.clone())

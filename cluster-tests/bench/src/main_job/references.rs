@@ -7,7 +7,6 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context, ensure};
-use bytes::Bytes;
 use cluster_tests::ports::Ports;
 use cluster_tests::process::Process;
 use cluster_tests::proxy::wait_listening;
@@ -16,12 +15,10 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::cluster::Cluster;
-use crate::caller::Expected;
 use crate::function::ANSWER;
 use crate::load::{self, Subject};
 use crate::nginx::{self, Certificate, NextHop};
 use crate::nodes::READY_WITHIN;
-use crate::payload::Payload;
 use crate::turns::Side;
 
 /// Traefik on `PATH`, or where `scripts/bench.sh` installs it.
@@ -115,12 +112,7 @@ impl Proxies {
         let subject = Subject {
             address: self.addresses[0],
             other_addresses: self.addresses[1..].to_vec(),
-            body: Payload::Small.bytes(),
-            expected: Expected::Exact {
-                body: Bytes::from_static(ANSWER),
-                headers: &[],
-            },
-            ..cluster.subject.clone()
+            ..cluster.proxied(cluster.subject.path)
         };
         let ids: Vec<_> = self.processes.iter().map(Process::id).collect();
         Side::new(subject, &ids)

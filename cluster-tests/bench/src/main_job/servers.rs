@@ -51,9 +51,13 @@ impl Servers {
         })
     }
 
+    pub(super) fn ours(&self) -> &Cluster {
+        &self.clusters[0]
+    }
+
     /// Ours, and then the references.
     pub(super) fn sides(&self) -> Vec<Side> {
-        let ours = &self.clusters[0];
+        let ours = self.ours();
         let proxies = self.proxies.iter().map(|proxies| proxies.side(ours));
         let clusters = self.clusters.iter().map(Cluster::side);
         clusters.chain(proxies).collect()
@@ -61,8 +65,12 @@ impl Servers {
 
     /// Sends all callers to each server in turn, so that it opens as many connections to its next hop as it can ever need.
     /// Otherwise a short round would mostly measure TLS handshakes between the hops.
-    pub(super) async fn warm_up(&self, callers: usize, cores: &Cores) -> anyhow::Result<()> {
-        for Side { subject, .. } in self.sides() {
+    pub(super) async fn warm_up(
+        sides: &[Side],
+        callers: usize,
+        cores: &Cores,
+    ) -> anyhow::Result<()> {
+        for Side { subject, .. } in sides {
             for &address in std::iter::once(&subject.address).chain(&subject.other_addresses) {
                 let alone = Subject {
                     address,

@@ -31,7 +31,7 @@ use self::engine::LocalEngine;
 use crate::Error;
 use crate::containers::disk::{self, IDLE_IMAGES_FACTOR, IMAGE_IDLE_TIME};
 use crate::containers::reference::Reference;
-use crate::containers::registry::{lookup_error, no_answer, registry_options};
+use crate::containers::registry::{PULL_TIME_MAX, lookup_error, no_answer, registry_options};
 use crate::containers::{Setup, micros, stored};
 use providers::import_failure;
 
@@ -134,9 +134,13 @@ impl Images {
         if let Some(image) = space.and_then(|space| self.lease_for(space, &digest)) {
             return Ok(image);
         }
-        let loaded = Box::pin(self.load_blobs(&digest, &digest, stored)).await;
+        let load = Box::pin(self.load_blobs(&digest, &digest, stored));
+        let loaded = timeout(PULL_TIME_MAX, load).await;
         self.collect().await;
-        loaded
+        loaded.unwrap_or_else(|_| {
+            let why = format!("loading it took longer than {PULL_TIME_MAX:?}");
+            Err(stored::unavailable(&digest, why))
+        })
     }
 
     /// The layers of an image for a container with a user namespace; `None` if the node creates none.

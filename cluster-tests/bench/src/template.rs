@@ -1,4 +1,4 @@
-//! Cold starts of a real program: the function that `hearth new --lang python` writes, built with its own Dockerfile.
+//! Cold starts of a real program: the function that `hearth new --lang python` writes, built with its own steps.
 
 pub(super) mod second_node;
 
@@ -25,8 +25,10 @@ pub(super) const BYTECODE: &str = "cold_start_python";
 /// The name of the function, and of its directory.
 const FUNCTION: &str = "greet";
 
+const OFFICIAL_IMAGE: &str = "python:3.14-alpine";
 const BASE_IMAGE: &str = "hearth-bench-python-base:latest";
 const IMAGE: &str = "hearth-bench-template:latest";
+const COMMAND: [&str; 2] = ["python3", "/app/main.py"];
 const STRIPPED_IMAGE: &str = "hearth-bench-template-stripped:latest";
 
 const DELETE_BYTECODE: &str = "find / -xdev -name '*.pyc' -exec rm {} +";
@@ -36,11 +38,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
 
 pub(super) async fn measure(report: &mut Report) -> anyhow::Result<()> {
     progress("cold starts of the Python template, with and without bytecode");
-    let dir = tempfile::tempdir()?;
-    create_project(dir.path()).await?;
-    let project = dir.path().join(FUNCTION);
-    let build = ["build", "--tag", IMAGE, &project.to_string_lossy()];
-    Engine::suite().docker(&build).await;
+    build_template().await?;
     let stripped = format!("FROM {IMAGE}\nUSER 0\nRUN {DELETE_BYTECODE}\nUSER 65532:65532\n");
     build_image(STRIPPED_IMAGE, &stripped).await?;
 
@@ -56,7 +54,11 @@ async fn measure_first_calls(sandbox: &Sandbox) -> anyhow::Result<[Vec<f64>; 2]>
         for side in [run % 2, 1 - run % 2] {
             let id = format!("python-{side}-{run}");
             let image = [IMAGE, STRIPPED_IMAGE][side];
-            let record = Record::remote(&id, "container", &json!({ "image": image }));
+            let record = Record::remote(
+                &id,
+                "container",
+                &json!({ "image": image, "command": COMMAND }),
+            );
             sandbox.register(&record.idle_seconds(600)).await;
             tokio::time::sleep(QUIET_TIME).await;
             let took = invoke(&sandbox.node(0), &id, "cold").await?;
@@ -67,9 +69,9 @@ async fn measure_first_calls(sandbox: &Sandbox) -> anyhow::Result<[Vec<f64>; 2]>
     Ok(times)
 }
 
-/// Writes the template into `dir`, and builds a stand-in for its base image, so that no registry is needed. The stand-in has
+/// Builds the template as [`IMAGE`], on a stand-in for its base image, so that no registry is needed. The stand-in has
 /// this machine's Python without bytecode, like the official images. Its pip does nothing, as the template has no requirements.
-async fn create_project(dir: &Path) -> anyhow::Result<()> {
+async fn build_template() -> anyhow::Result<()> {
     let base = format!(
         "FROM hearth-lambda-python:3.12 AS files\n\
          RUN {DELETE_BYTECODE} && echo '#!/bin/sh' >/bin/pip && chmod 755 /bin/pip\n\
@@ -78,27 +80,20 @@ async fn create_project(dir: &Path) -> anyhow::Result<()> {
          ENV PATH=/var/lang/bin:/bin LD_LIBRARY_PATH=/var/lang/lib\n"
     );
     build_image(BASE_IMAGE, &base).await?;
-    run_hearth(dir, &["new", "--lang", "python", FUNCTION]).await?;
-    let path = dir.join(FUNCTION).join("Dockerfile");
-    let dockerfile = replace_base_image(&fs::read_to_string(&path)?);
+    let dir = tempfile::tempdir()?;
+    run_hearth(dir.path(), &["new", "--lang", "python", FUNCTION]).await?;
+    let path = dir.path().join(FUNCTION).join("hearth.toml");
+    let manifest = fs::read_to_string(&path)?;
     ensure!(
-        dockerfile.contains(BASE_IMAGE),
-        "the template's Dockerfile does not start from an image of Python"
+        manifest.contains(OFFICIAL_IMAGE),
+        "the template does not start from {OFFICIAL_IMAGE}"
     );
-    Ok(fs::write(path, dockerfile)?)
-}
-
-fn replace_base_image(dockerfile: &str) -> String {
-    let lines = dockerfile.lines().map(|line| {
-        let mut words = line.split(' ');
-        match (words.next(), words.next()) {
-            (Some("FROM"), Some(image)) if image.starts_with("python:") => {
-                line.replacen(image, BASE_IMAGE, 1) + "\n"
-            }
-            _ => format!("{line}\n"),
-        }
-    });
-    lines.collect()
+    fs::write(path, manifest.replace(OFFICIAL_IMAGE, BASE_IMAGE))?;
+    let built = run_hearth(dir.path(), &["build", FUNCTION]).await?;
+    Engine::suite()
+        .docker(&["tag", built.trim_end(), IMAGE])
+        .await;
+    Ok(())
 }
 
 async fn build_image(image: &str, dockerfile: &str) -> anyhow::Result<()> {
@@ -109,8 +104,8 @@ async fn build_image(image: &str, dockerfile: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a command of `hearth` in `dir`, with the suite's engine and without the user's contexts.
-async fn run_hearth(dir: &Path, arguments: &[&str]) -> anyhow::Result<()> {
+/// Runs a command of `hearth` in `dir`, with the suite's engine and without the user's contexts. Returns its output.
+async fn run_hearth(dir: &Path, arguments: &[&str]) -> anyhow::Result<String> {
     let mut command = hearth();
     command
         .args(arguments)
@@ -124,7 +119,7 @@ async fn run_hearth(dir: &Path, arguments: &[&str]) -> anyhow::Result<()> {
         arguments.join(" "),
         String::from_utf8_lossy(&output.stderr)
     );
-    Ok(())
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 #[cfg(test)]
@@ -132,10 +127,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_stage_of_the_template_starts_from_the_stand_in() {
-        let template = include_str!("../../../crates/cli/templates/python/Dockerfile");
-        let dockerfile = replace_base_image(template);
-        assert!(!dockerfile.contains("FROM python"), "{dockerfile}");
-        assert_eq!(dockerfile.replace(BASE_IMAGE, "python:3-alpine"), template);
+    fn template_starts_from_the_image_that_is_replaced() {
+        let template = include_str!("../../../crates/cli/templates/python/hearth.toml");
+        assert!(template.contains(OFFICIAL_IMAGE), "{template}");
     }
 }

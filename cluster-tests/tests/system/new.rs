@@ -3,6 +3,7 @@
 mod applications;
 mod dependencies;
 mod images;
+mod source;
 mod toolchain;
 pub(crate) mod user;
 mod workflows;
@@ -70,7 +71,7 @@ async fn missing_engine_error_suggests_running_without_container() {
     let sandbox = single().await;
     let user = User::new(&sandbox, &sandbox.node(0))
         .with("DOCKER_HOST", "unix:///nonexistent/docker.sock");
-    user.stdout("", "new --lang python greet").await;
+    user.stdout("", "new --lang go greet").await;
     let expected = [
         "the container engine does not respond",
         "hearth up --process",

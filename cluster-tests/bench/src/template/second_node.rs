@@ -10,7 +10,7 @@ use cluster_tests::sandbox::Sandbox;
 use cluster_tests::wait::{outage, until};
 use tokio::time::Instant;
 
-use super::{FUNCTION, create_project, run_hearth};
+use super::{COMMAND, FUNCTION, IMAGE, build_template, run_hearth};
 use crate::cold::{QUIET_TIME, invoke};
 use crate::native::NO_CONTAINERS;
 use crate::progress;
@@ -60,13 +60,13 @@ pub(crate) async fn measure(report: &mut Report) -> anyhow::Result<()> {
 /// Deploys the template as an application whose instance stops one second after a call.
 async fn deploy(node: &Node) -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    create_project(dir.path()).await?;
-    fs::remove_file(dir.path().join(FUNCTION).join("hearth.toml"))?;
+    build_template().await?;
     let manifest = format!(
-        "app = \"bench\"\n[functions.{FUNCTION}]\ndir = \"{FUNCTION}\"\nscaling.idleSeconds = 1\n"
+        "app = \"bench\"\n[functions.{FUNCTION}]\nimage.from = \"{IMAGE}\"\ncommand = {COMMAND:?}\nscaling.idleSeconds = 1\n"
     );
     fs::write(dir.path().join("hearth.toml"), manifest)?;
-    run_hearth(dir.path(), &["--api", &node.config_url(""), "up"]).await
+    run_hearth(dir.path(), &["--api", &node.config_url(""), "up"]).await?;
+    Ok(())
 }
 
 /// The milliseconds of a cold call on the only running node. No instance is left afterwards.

@@ -1,6 +1,6 @@
 //! examples/shop on three nodes, in containers that are built without a registry.
 //!
-//! Its Dockerfiles get another base image: the Python of `scripts/lambda-images.sh` with the shop's packages, which pip fetches
+//! Its steps get another base image: the Python of `scripts/lambda-images.sh` with the shop's packages, which pip fetches
 //! before the build. The nodes share the engine that builds the images.
 
 use std::fs::{self, Permissions};
@@ -16,22 +16,20 @@ use crate::new::user::{User, printed};
 
 pub(super) const HOST: &str = "shop.example.com";
 
-const FILES: [&str; 15] = [
-    "checkout/Dockerfile",
+const FILES: [&str; 13] = [
     "checkout/main.py",
     "checkout/requirements.txt",
     "hearth.toml",
-    "report/Dockerfile",
     "report/main.py",
-    "web/Dockerfile",
+    "report/requirements.txt",
     "web/catalog.py",
     "web/hearth.py",
     "web/main.py",
     "web/page.html",
     "web/requirements.txt",
-    "worker/Dockerfile",
     "worker/hearth.py",
     "worker/main.py",
+    "worker/requirements.txt",
 ];
 
 const BASE_DOCKERFILE: &str = "FROM hearth-lambda-python:3.12
@@ -42,7 +40,8 @@ ENTRYPOINT []
 ";
 
 /// Replaces pip: checks that the image has the packages of the list.
-const PIP: &str = "#!/bin/sh\n! grep -vxFf /packages/requirements.txt requirements.txt\n";
+const PIP: &str =
+    "#!/bin/sh\n! grep -vxFf /packages/requirements.txt requirements.txt | grep -v ^#\n";
 
 /// A cluster, and a member of the spaces `default` and `staging` with a copy of the example in the directory `shop`.
 pub(super) struct Shop {
@@ -74,8 +73,7 @@ impl Shop {
     /// Writes the files of the example to a directory, over those that are there.
     pub(super) fn check_out(&self, dir: &str) {
         for file in FILES {
-            let text = example_file(file).replace("python:3-alpine", &self.base_image);
-            let text = text.replace("python:3.14-alpine", &self.base_image);
+            let text = example_file(file).replace("python:3.14-alpine", &self.base_image);
             self.user.create(&format!("{dir}/{file}"), &text);
         }
     }

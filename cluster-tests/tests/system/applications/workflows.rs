@@ -41,7 +41,7 @@ async fn long_single_workflow_keeps_its_image_through_deploys() {
     let shop = Box::pin(Shop::start(Sandbox::builder().nodes(1))).await;
     let user = &shop.user;
     user.stdout("", "new --lang python --workflow order").await;
-    user.edit("order/Dockerfile", "python:3.14-alpine", &shop.base_image);
+    user.edit("order/hearth.toml", "python:3.14-alpine", &shop.base_image);
     // The stand-in for pip knows only the lines of the shop.
     user.create("order/requirements.txt", "awslambdaric==4.2.2\n");
     user.stdout("order", "up --no-invoke").await;

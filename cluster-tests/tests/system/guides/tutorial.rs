@@ -159,6 +159,11 @@ async fn long_commands_take_django_from_development_to_a_rollback() {
                 if let Err(printed) = reader.run(script, expected).await {
                     panic!("{script}expected {expected}\nin {printed}");
                 }
+                // The server runs the steps, and would otherwise ask Docker Hub for their base image.
+                if script.contains("hearth login") {
+                    let import = "docker save python:3.14-slim | hearth image import -";
+                    reader.run(import, "").await.expect("import the base image");
+                }
             }
             _ => reader.append(script),
         }

@@ -1,4 +1,4 @@
-//! The templates' own Dockerfiles. Their base images are replaced by images of this machine's programs, so that no registry is
+//! The templates' own steps and Dockerfiles. Their base images are replaced by images of this machine's programs, so that no registry is
 //! needed.
 
 use std::fs::Permissions;
@@ -47,7 +47,7 @@ test -f requirements.txt && test -f greeting-1.0-py3-none-any.whl && test ! -e m
 /// that all sources are there, without the tests, and runs an example program.
 const PYTHON: &str = r#"#!/busybox sh
 case "$*" in
-  -c*compileall*stdlib*) test ! -e /function/requirements.txt && exec touch /stdlib.pyc; exit 8 ;;
+  -c*compileall*stdlib*) test ! -e /app/requirements.txt && exec touch /stdlib.pyc; exit 8 ;;
   '-m compileall -q .') test -f text/ending.py && exec touch /sources.pyc; exit 7 ;;
 esac
 test -f /stdlib.pyc && test -f /sources.pyc || exit 6
@@ -58,7 +58,7 @@ exec /hello
 /// The name of a program, and its text.
 type Script<'a> = (&'a str, &'a str);
 
-/// Builds an image with a shell and these scripts as programs, under the name of the base image in a template's Dockerfile.
+/// Builds an image with a shell and these scripts as programs, under the name of the base image of a template.
 async fn base_image(sandbox: &Sandbox, from: &str, base: &str, programs: &[Script<'_>]) {
     let engine = Engine::suite();
     let shell = engine.shell_image(sandbox.dir()).await;
@@ -100,7 +100,15 @@ async fn node_image(sandbox: &Sandbox) {
         .program_image(sandbox.dir(), "node", &parts, files)
         .await;
     let npm = format!("#!/busybox sh\nexec node {} \"$@\"\n", npm.display());
-    base_image(sandbox, files, "node:lts-alpine", &[("npm", &npm)]).await;
+    base_image(sandbox, files, "node:26-alpine", &[("npm", &npm)]).await;
+}
+
+/// Adds a local package to the step that installs the dependencies, as the README says.
+fn copy_for_installation(user: &User, package: &str) {
+    let path = user.dir.join("greet/hearth.toml");
+    let manifest = std::fs::read_to_string(&path).expect("read a file");
+    let edited = manifest.replacen("copy = [", &format!("copy = [{package:?}, "), 1);
+    std::fs::write(path, edited).expect("write a file");
 }
 
 /// The digests of the layers of an image.
@@ -119,6 +127,7 @@ async fn new_function_runs_from_image_and_updates() {
     node_image(&sandbox).await;
     let user = User::new(&sandbox, &sandbox.node(0)).with("DOCKER_HOST", engine.host());
     dependencies::create(&user, "node").await;
+    copy_for_installation(&user, "greeting");
 
     let image = user.stdout("greet", "build").await;
     let image = image.trim_end();
@@ -146,7 +155,7 @@ async fn new_function_runs_from_image_and_updates() {
     assert_eq!(old.len(), new.len());
     assert_eq!(old[..old.len() - 1], new[..new.len() - 1]);
 
-    user.edit("greet/Dockerfile", "COPY . .", "COPY no-such-file .");
+    user.edit("greet/hearth.toml", "npm install", "exit 1; npm install");
     let broken = user.hearth("greet", "up").await;
     assert_eq!(broken.status.code(), Some(1), "{}", printed(&broken));
     assert!(
@@ -174,13 +183,16 @@ async fn long_images_contain_dependencies_and_all_sources() {
         ("go", "golang:1-alpine", &[("go", GO)]),
         (
             "python",
-            "python:3-alpine",
+            "python:3.14-alpine",
             &[("pip", PIP), ("python3", PYTHON)],
         ),
     ];
     for (language, base, programs) in cases {
         base_image(&sandbox, shell, base, programs).await;
         dependencies::create(&user, language).await;
+        if language == "python" {
+            copy_for_installation(&user, "greeting-1.0-py3-none-any.whl");
+        }
         let up = "up greet --payload {\"name\":\"Ada\"}";
         let answer = user.stdout("", up).await;
         assert!(answer.contains("\"hello\":\"Ada\""), "{answer}");

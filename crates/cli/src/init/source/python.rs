@@ -65,6 +65,14 @@ pub(super) fn recipe(project: &Project<'_>, procfile: &mut Procfile) -> Result<R
         let server = line.split(' ').next().filter(|server| !has(server));
         missing_server.extend(server.map(|server| format!(" {server}")));
     }
+    // The packages are installed without a virtual environment, which `uv run` would try to create.
+    let lines = procfile
+        .programs
+        .iter_mut()
+        .map(|program| &mut program.line);
+    for line in lines.chain(&mut procfile.release) {
+        *line = line.replace("uv run ", "");
+    }
     let copy = list(&paths);
     let mut steps = guess_if(
         paths == ["."],

@@ -33,7 +33,7 @@ const NO_GROUPS: Reference = Reference::Own("no groups");
 
 /// In the order of the table and the chart.
 #[rustfmt::skip]
-pub(super) static HEADLINES: [Headline; 59] = [
+pub(super) static HEADLINES: [Headline; 60] = [
     row("main_traefik_c64_rps", "Main job: throughput", TRAEFIK).target(AtLeast(1.5)),
     row("main_traefik_paced_p50", "Main job: p50 at half load", TRAEFIK),
     row("main_traefik_paced_p99", "Main job: p99 at half load", TRAEFIK),
@@ -93,6 +93,7 @@ pub(super) static HEADLINES: [Headline; 59] = [
     row("sleep_sites_kept", "FastAPI sites that stay warm in 3 GiB", Reference::Own("without sleep")).target(AtLeast(6.6)),
     row("sleep_warm_share", "40 sleeping sites: warm calls", Reference::None).target(AtLeast(0.95)),
     row("sleep_wake_ms", "First call to a sleeping site", Reference::Own("cold start")).target(AtMost(0.02)),
+    row("dev_change_noticed_ms", "hearth dev notices an edit, 3,000 files", Reference::None).target(AtMost(300.0)),
 ];
 
 const fn row(name: &'static str, title: &'static str, reference: Reference) -> Headline {

@@ -14,6 +14,7 @@ mod cold;
 mod cores;
 mod costs;
 mod crun;
+mod dev;
 mod domain;
 mod durable_node;
 mod emit;
@@ -270,6 +271,7 @@ pub async fn run(selection: &Selection) -> anyhow::Result<Report> {
         stdio::measure(selection, report).await
     })
     .await?;
+    run.part(&[dev::NAME], dev::measure).await?;
     run.part(&frozen::NAMES, async |report| {
         frozen::measure(selection, report).await
     })

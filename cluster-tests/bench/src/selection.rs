@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use super::cell::Comparison;
 use super::headline::Headline;
 use super::{
-    alias, aws, backlogs, capacity, checks, cold, costs, domain, emit, footprint, frozen,
+    alias, aws, backlogs, capacity, checks, cold, costs, dev, domain, emit, footprint, frozen,
     group_backlog, growth, job_batch, jobs, jwt, lambda, loss, main_job, native, overload,
     private_names, queues, registry, scale, template, tls, traces, variants, workflows, zip,
 };
@@ -243,6 +243,7 @@ fn names() -> Vec<String> {
         .chain(&[template::BYTECODE, template::second_node::NAME])
         .chain(&[super::idle_reads::NAME, super::volume_backup::NAME])
         .chain(&super::stdio::NAMES)
+        .chain(&[dev::NAME])
         .chain(&frozen::NAMES)
         .chain(&super::sleep::NAMES)
         .chain(&loss::NAMES)

@@ -9,6 +9,7 @@ pub mod compose;
 pub mod gossip;
 pub mod http_request;
 pub mod http_response;
+pub mod json;
 pub mod layer;
 pub mod peer_link;
 mod scratch;

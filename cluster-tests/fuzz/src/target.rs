@@ -111,6 +111,7 @@ mod tests {
             crate::gossip::TARGET,
             crate::http_request::TARGET,
             crate::http_response::TARGET,
+            crate::json::TARGET,
             crate::layer::TARGET,
             crate::peer_link::TARGET,
             crate::signature::TARGET,

@@ -13,6 +13,7 @@ mod lifecycle;
 mod own_domain;
 mod private_names;
 mod probe;
+mod proxy;
 mod ready_made;
 mod selection;
 mod sleep;

@@ -1,6 +1,7 @@
 //! Applications on three nodes with auth, as users deploy them with the `hearth` command.
 
 mod builds;
+mod engine_builds;
 mod releases;
 mod shop;
 mod visitors;

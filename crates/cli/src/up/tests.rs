@@ -95,6 +95,7 @@ fn body(request: &Request) -> Value {
 mod application;
 mod deploy;
 mod image;
+mod steps;
 mod workflow;
 
 const FUNCTION: &str = "/v1/spaces/default/functions/greet";

@@ -23,7 +23,7 @@ use self::secrets::Secrets;
 use self::service::Service;
 use self::storage::{Mounts, Storage};
 use self::table::{Table, key, quoted};
-use self::variables::Variables;
+use self::variables::{Origin, Variable, Variables};
 use self::yaml::{Node, relative};
 use crate::Error;
 use crate::build_context::find_env_files;
@@ -60,6 +60,12 @@ const HEADER: &str = "\
 # The application for `hearth dev` and `hearth up`. `hearth schema` prints all fields.
 # Compose needs no limits, so check limits.memoryMb and each volume's sizeMb.
 ";
+
+const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
+
+const LIMITS_NOTE: &str = "unlike Compose, Hearth always limits an instance: the defaults are 1 CPU (limits.cpus) and 1024 processes \
+    and threads (limits.threads), while limits.memoryMb and limits.startTimeoutSeconds are guesses where the project has no value";
+const SERVER_LIMITS_NOTE: &str = "a server must begin each response within limits.timeoutMs, and then send data at least every 60 s";
 
 /// What to convert. All paths are absolute.
 #[derive(Debug, Default)]
@@ -106,8 +112,17 @@ pub fn find(dir: &Path) -> Option<PathBuf> {
 pub fn convert(input: &Input) -> Result<Conversion, Error> {
     let dir = &input.dir;
     // What is a secret depends on how the whole project uses it, which the first pass finds out.
-    let (first, _, project) = load(input, Variables::new(&input.shell))?;
+    let (first, files, project) = load(input, Variables::new(&input.shell))?;
+    let app = application_name(dir, &project, &first.variables)?;
     let mut variables = Variables::new(&input.shell);
+    let own_name = first.variables.get(PROJECT_NAME);
+    if own_name.is_none_or(|name| name.is_empty()) {
+        let name = Variable {
+            value: project_name(&project, &parent(&files[0]))?,
+            origin: Origin::Shell,
+        };
+        variables.values.insert(PROJECT_NAME.to_owned(), name);
+    }
     variables.credentials = first.variables.credentials;
     variables.service_names = project
         .entries_at("services")?
@@ -143,7 +158,6 @@ pub fn convert(input: &Input) -> Result<Conversion, Error> {
     hosts::check_hosts(&mut services, &mounts, &mut report);
     let endpoints = network::connect(&project, &services, &mounts, &mut report)?;
 
-    let app = application_name(dir, &project, &variables)?;
     let volume_sizes = function::volume_sizes(&mounts);
     let mut mounted = BTreeSet::new();
     let volumes = mounts.iter().flat_map(|mounts| mounts.volumes.keys());
@@ -204,7 +218,7 @@ fn load(input: &Input, variables: Variables) -> Result<(Loader<'_>, Vec<PathBuf>
 }
 
 fn application_name(dir: &Path, project: &Node, variables: &Variables) -> Result<String, Error> {
-    let name = variables.get("COMPOSE_PROJECT_NAME");
+    let name = variables.get(PROJECT_NAME);
     let name = name
         .as_deref()
         .or(project.text_at("name")?)
@@ -213,6 +227,15 @@ fn application_name(dir: &Path, project: &Node, variables: &Variables) -> Result
         || name_of(&dir.file_name().unwrap_or_default().to_string_lossy()),
         name_of,
     ))
+}
+
+/// The value that Compose gives to `COMPOSE_PROJECT_NAME` if the user does not set it.
+fn project_name(project: &Node, dir: &Path) -> Result<String, Error> {
+    let of_dir = dir.file_name().unwrap_or_default().to_string_lossy();
+    let name = project.text_at("name")?.filter(|name| !name.is_empty());
+    let mut name = name.unwrap_or(&of_dir).to_ascii_lowercase();
+    name.retain(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
+    Ok(name.trim_start_matches(['-', '_']).to_owned())
 }
 
 /// Compose keeps projects apart, so each gets a space. It must not be one that exists for another purpose.
@@ -399,6 +422,10 @@ fn notes(
         notes.push("no function is public; to publish a web server, replace its `worker = true` by `domains = [\"NAME\"]`, and add `port = \"image\"` if it has no port".to_owned());
     } else if servers > only_site(endpoints).iter().count() {
         notes.push("the domains of side services, of protected services and of several sites are commented out; uncomment those that should be public".to_owned());
+    }
+    notes.push(LIMITS_NOTE.to_owned());
+    if servers > 0 {
+        notes.push(SERVER_LIMITS_NOTE.to_owned());
     }
     if volumes_mb > 0 {
         notes.push(format!(

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use protocol::Function;
+
 use super::credentials::{has_word, is_secret};
 use super::images::{MEMORY_MB, scratch_volumes};
 use super::network::Endpoint;
@@ -26,15 +28,11 @@ const START_SECONDS: u64 = 120;
 /// The longest start and stop timeouts that members may set.
 const TIMEOUT_SECONDS_MAX: u64 = 300;
 
-/// What a release gives to workers and to servers with a domain.
-const CAPABILITIES: [&str; 6] = [
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "FOWNER",
-    "KILL",
-    "SETGID",
-    "SETUID",
-];
+/// Compose has no limit on requests. This is as long as a deploy waits for a running one.
+const REQUEST_TIMEOUT_MS: u64 = 900_000;
+
+/// The default of `lambda.threads_max`, which caps `limits.threads`.
+const THREADS_MAX: u64 = 1024;
 
 /// What the tables of all functions depend on.
 pub(super) struct Context<'a> {
@@ -257,11 +255,8 @@ impl FunctionWriter<'_, '_> {
     fn write_health(&mut self) -> Result<(), Error> {
         let service = self.service;
         self.write_words("health.command", &service.health.words);
-        let mut start_seconds = if service.is_database() || self.endpoint.port.is_none() {
-            0
-        } else {
-            START_SECONDS
-        };
+        let listens = self.endpoint.port.is_some() || self.domain.is_some();
+        let mut start_seconds = if listens { START_SECONDS } else { 0 };
         if let Some(check) = service
             .node
             .get("healthcheck")
@@ -308,9 +303,9 @@ impl FunctionWriter<'_, '_> {
         let has_entrypoint = service.node.get("entrypoint").is_some();
         let has_volumes = !self.mounts.volumes.is_empty();
         let message = if service.is_awaited {
-            "the service runs once, so it becomes a release command"
+            "the service runs once, so it becomes a release command, which may take 10 minutes"
         } else {
-            "this is a guess from its name or command: the service seems to run once, so it becomes a release command; if it keeps running, make it a worker"
+            "this is a guess from its name or command: the service seems to run once, so it becomes a release command, which may take 10 minutes; if it keeps running, make it a worker"
         };
         self.context.report.note(&service.node.at, message);
         let mut words = service.entrypoint.words.clone();
@@ -394,7 +389,17 @@ impl FunctionWriter<'_, '_> {
         if let Some(threads) =
             limit("pids", "pids_limit").filter(|pids| !matches!(pids.text(), Ok("-1" | "0")))
         {
-            self.table.set("limits.threads", number(threads)?);
+            let count = number(threads)?;
+            if count > THREADS_MAX {
+                let message = format!(
+                    "nodes allow at most {THREADS_MAX} threads, unless an admin raises docker.pids_max"
+                );
+                self.context.report.note(&threads.at, message);
+            }
+            self.table.set("limits.threads", count);
+        }
+        if self.domain.is_some() {
+            self.table.set("limits.timeoutMs", REQUEST_TIMEOUT_MS);
         }
         if let Some(period) = node.get("stop_grace_period") {
             let wanted = seconds(period)?;
@@ -499,10 +504,9 @@ impl FunctionWriter<'_, '_> {
                 "ALL is not supported; list the capabilities",
             );
         }
-        if added
-            .iter()
-            .any(|name| name != "NET_BIND_SERVICE" && !CAPABILITIES.contains(&name.as_str()))
-        {
+        if added.iter().any(|name| {
+            name != "NET_BIND_SERVICE" && !Function::SERVER_CAPABILITIES.contains(&name.as_str())
+        }) {
             self.context.report.note(
                 &service.at("cap_add"),
                 "only an admin can deploy these capabilities",
@@ -515,7 +519,7 @@ impl FunctionWriter<'_, '_> {
         if gets_defaults && added.is_empty() && dropped.is_empty() {
             return Ok(());
         }
-        let kept = CAPABILITIES
+        let kept = Function::SERVER_CAPABILITIES
             .into_iter()
             .filter(|name| !dropped.contains(*name) && !dropped.contains("ALL"));
         added.extend(kept.map(str::to_owned));

@@ -251,13 +251,11 @@ impl Service {
             }
         }
         for (name, node) in self.node.entries_at("environment")? {
-            let value = if !node.is_null() {
-                node.text()?.to_owned()
-            } else if self.env.contains_key(name) && loader.variables.get(name).is_none() {
-                continue;
-            } else {
+            let value = if node.is_null() {
                 self.inherited.insert(name.to_owned());
                 loader.variables.inherit(name, &node.at)
+            } else {
+                node.text()?.to_owned()
             };
             let origin = Origin::Line(node.at.clone());
             self.env.insert(name.to_owned(), Variable { value, origin });

@@ -67,6 +67,43 @@ fn scratch_directories_become_temporary_and_data_does_not() {
     }
 }
 
+#[test]
+fn project_name_is_a_variable_as_in_compose() {
+    let service = "services: {one: {image: '${COMPOSE_PROJECT_NAME}/app', environment: [COMPOSE_PROJECT_NAME]}}";
+    for (name, env, expected) in [
+        ("", "", "shop"),
+        ("name: my_site\n", "", "my_site"),
+        ("name: my_site\n", "COMPOSE_PROJECT_NAME=other", "other"),
+    ] {
+        let (_, functions) = converted(&format!("{name}{service}"), &[(".env", env)]);
+        assert_eq!(functions["one"]["image"]["from"], format!("{expected}/app"));
+        assert_eq!(functions["one"]["env"]["COMPOSE_PROJECT_NAME"], expected);
+    }
+}
+
+#[test]
+fn name_without_a_value_unsets_the_variable_of_an_env_file() {
+    let compose = "services: {one: {image: app, env_file: one.env, environment: [LEVEL]}}";
+    let (_, functions) = converted(compose, &[("one.env", "LEVEL=1\nOTHER=2\n")]);
+    assert_eq!(functions["one"]["env"], json!({"OTHER": "2"}));
+}
+
+#[test]
+fn no_service_keeps_a_timeout_of_30_seconds_and_other_limits_have_notes() {
+    let compose = "services:
+  web: {image: app, ports: ['80:8000'], pids_limit: 5000}
+  cache: {image: memcached}
+";
+    let (conversion, functions) = converted(compose, &[]);
+    assert_eq!(functions["web"]["limits"]["timeoutMs"], 900_000);
+    for name in ["web", "cache"] {
+        assert_eq!(functions[name]["limits"]["startTimeoutSeconds"], 120);
+    }
+    for expected in ["1 CPU", "limits.timeoutMs", "at most 1024 threads"] {
+        assert_any(&conversion.notes, expected);
+    }
+}
+
 const SHOP: &str = include_str!("../../samples/shop/compose.yaml");
 
 const SHOP_FILES: [(&str, &str); 3] = [

@@ -72,10 +72,7 @@ async fn missing_engine_error_suggests_running_without_container() {
     let user = User::new(&sandbox, &sandbox.node(0))
         .with("DOCKER_HOST", "unix:///nonexistent/docker.sock");
     user.stdout("", "new --lang go greet").await;
-    let expected = [
-        "the container engine does not respond",
-        "hearth up --process",
-    ];
+    let expected = ["the container engine does not respond", "hearth dev"];
     user.refused("greet", "up", 69, &expected).await;
     user.refused("greet", "build", 69, &expected).await;
     let gone = sandbox.node(0).request(

@@ -339,6 +339,7 @@ fn no_engine() -> Failure {
 
 fn without_engine(message: String) -> Failure {
     Failure::new(Exit::Unreachable, message)
+        .hint("to try the project on this machine without a container, use `hearth dev`")
         .hint("start Docker or Podman; select another engine with --engine PROGRAM, or another Docker daemon with DOCKER_HOST")
 }
 

@@ -47,6 +47,7 @@ nav:
           - guides/functions.md
           - guides/webhooks.md
       - Deploy:
+          - guides/source.md
           - guides/deploy.md
           - guides/compose.md
           - guides/web-servers.md
@@ -103,6 +104,7 @@ nav:
       - reference/limits.md
       - Applications:
           - reference/releases.md
+          - reference/init.md
           - reference/compose.md
           - reference/web-servers.md
           - reference/nginx.md

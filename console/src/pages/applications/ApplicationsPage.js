@@ -25,7 +25,7 @@ export function ApplicationsPage({ space }) {
         <${Pending} resource=${list} />
         <${ApplicationTable} applications=${list.data} activity=${currentActivity(live)}>
           <${Empty} title="No applications yet" command="hearth init && hearth up">
-            An application is a group of functions that are released together. In a directory with a Dockerfile:
+            An application is a group of functions that are released together. In a Python or Node.js project, or one with a Dockerfile:
           <//>
         <//>
         ${list.data?.length === 0 && links.length > 0 && html`<p>This page shows only the space ${space}. Other spaces: ${links}</p>`}

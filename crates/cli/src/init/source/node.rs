@@ -66,6 +66,10 @@ pub(super) fn recipe(project: &Project<'_>, procfile: &mut Procfile) -> Result<R
     copy.extend(needs_sources.then_some("."));
     copy.extend(public_file(project, ".npmrc"));
     steps += &guess_if(
+        project.has(".npmrc") && !copy.contains(&".npmrc"),
+        "the installation works without your private .npmrc; otherwise pass it in `image.secrets`",
+    );
+    steps += &guess_if(
         needs_sources,
         "the installation needs your sources, so each change repeats it",
     );

@@ -71,7 +71,11 @@ pub(super) fn recipe(project: &Project<'_>, procfile: &mut Procfile) -> Result<R
         .iter_mut()
         .map(|program| &mut program.line);
     for line in lines.chain(&mut procfile.release) {
-        *line = line.replace("uv run ", "");
+        let parts = line.split("uv run ").map(|part| {
+            let words = part.split_inclusive(' ');
+            String::from_iter(words.skip_while(|word| word.starts_with('-')))
+        });
+        *line = parts.collect();
     }
     let copy = list(&paths);
     let mut steps = guess_if(

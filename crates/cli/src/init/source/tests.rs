@@ -338,6 +338,7 @@ fn private_files_are_not_named_in_steps() {
         json!(["package.json"])
     );
     assert_eq!(find_step(&manifest, "run build")["copy"], json!(["."]));
+    assert!(shop.read(FILE).contains("without your private .npmrc"));
 }
 
 // paketo-buildpacks/nodejs#37: with `npm start`, the server did not receive SIGTERM.
@@ -372,7 +373,13 @@ fn server_runs_without_npm_and_sleeps_only_if_that_is_tested() {
             true,
         ),
         (
-            &[REQUIREMENTS, ("Procfile", "web: uvicorn a:b --workers 2")],
+            &[
+                REQUIREMENTS,
+                (
+                    "Procfile",
+                    "web: uv run --frozen -- uvicorn a:b --workers 2",
+                ),
+            ],
             json!(["uvicorn", "a:b", "--workers", "2"]),
             false,
         ),

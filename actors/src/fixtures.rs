@@ -227,6 +227,7 @@ impl TestNode {
         meter.0.lock().processors = cpus;
         let launch: Arc<dyn providers::Launch> = Arc::new(provider.clone());
         let parts = supervisor::SupervisorArgs {
+            cluster_version: None,
             node_id: node_id("n1"),
             generation: Generation(2),
             peer_address: SocketAddr::from(([127, 0, 0, 1], 1)),

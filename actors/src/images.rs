@@ -369,12 +369,6 @@ impl Capabilities for Images {
         reports
     }
 
-    fn has_v0_2_peer(&self) -> bool {
-        let routes = self.routes.load();
-        let mut peers = routes.peers.values();
-        peers.any(|route| route.state.cluster_version < protocol::ClusterVersion::V0_3)
-    }
-
     fn node_capacities(&self) -> Vec<NodeCapacity> {
         let routes = self.routes.load();
         let peers = routes.peers.iter().map(|(id, route)| NodeCapacity {

@@ -394,6 +394,7 @@ impl Backends<'_> {
             generation: self.identity.generation(),
             peer_address: self.membership.advertised(),
             base: self.base,
+            cluster_version: Some(self.membership.version()),
             store: self.store,
             vault: self.vault,
             launchers,

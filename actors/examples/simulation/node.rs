@@ -111,6 +111,7 @@ impl Node {
         std::fs::create_dir(&dir).with_context(|| format!("create {}", dir.display()))?;
         let network = Arc::clone(&environment.network);
         let parts = SupervisorArgs {
+            cluster_version: None,
             node_id: peer.id.clone(),
             generation,
             peer_address: peer.address,

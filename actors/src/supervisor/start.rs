@@ -66,6 +66,8 @@ pub struct SupervisorArgs {
     pub peer_address: std::net::SocketAddr,
     /// The constant part of the node's gossiped state.
     pub base: LocalState,
+    /// `None` assumes the current version.
+    pub cluster_version: Option<watch::Receiver<Option<protocol::ClusterVersion>>>,
     pub store: Arc<dyn Store>,
     /// Encrypts and decrypts secrets.
     pub vault: Vault,
@@ -454,6 +456,7 @@ impl Startup {
             (settings.schedules.clone(), settings.secrets.clone()),
         )
         .with_access(AccessRules::new(settings))
+        .with_cluster_version(parts.cluster_version.clone())
         .with_versions(settings.versions.clone())
         .with_packages(parts.packages.clone())
         .with_quotas(parts.quotas.clone())

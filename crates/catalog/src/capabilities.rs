@@ -146,11 +146,6 @@ pub trait Capabilities: std::fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Whether a live peer still runs version 0.2.
-    fn has_v0_2_peer(&self) -> bool {
-        false
-    }
-
     /// The hosts at which clients reach the other nodes.
     fn peer_hosts(&self) -> Vec<String> {
         Vec::new()

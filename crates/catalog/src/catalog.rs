@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use blob_store::Packages;
 use config::settings::{SchedulesSettings, SecretsSettings, VersionsSettings};
-use protocol::Space;
+use protocol::{ClusterVersion, Space};
 use store::retry::STORE_TIMEOUT;
 use store::{Entry, Error as StoreError, Listing, Revision, Store};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use vault::Vault;
 
@@ -35,6 +35,8 @@ pub struct Catalog {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) registry: Reader<Registry>,
     pub(crate) cluster: Arc<dyn Capabilities>,
+    /// `None` assumes the current version.
+    pub(crate) cluster_version: Option<watch::Receiver<Option<ClusterVersion>>>,
     pub(crate) apply_timeout: Duration,
     pub(crate) schedules: SchedulesSettings,
     pub(crate) quotas: Option<Quotas>,
@@ -67,6 +69,7 @@ impl Catalog {
             store,
             registry,
             cluster,
+            cluster_version: None,
             apply_timeout,
             schedules,
             quotas: None,
@@ -87,6 +90,18 @@ impl Catalog {
     #[must_use]
     pub fn with_quotas(self, quotas: Option<Quotas>) -> Self {
         Self { quotas, ..self }
+    }
+
+    /// Holds back the defaults that the cluster's older nodes would mishandle.
+    #[must_use]
+    pub fn with_cluster_version(
+        self,
+        cluster_version: Option<watch::Receiver<Option<ClusterVersion>>>,
+    ) -> Self {
+        Self {
+            cluster_version,
+            ..self
+        }
     }
 
     /// Enforces the limits on versions and aliases of a function.
@@ -118,7 +133,10 @@ impl Catalog {
     pub fn allows_default_capability(&self, name: &str) -> bool {
         // Version 0.2 would treat the function as privileged, and reject its members' changes and commands.
         let is_new = matches!(name, "SETFCAP" | "SETPCAP" | "SYS_CHROOT");
-        self.access.is_member_capability(name) && !(is_new && self.cluster.has_v0_2_peer())
+        let version = self.cluster_version.as_ref();
+        let is_upgraded =
+            version.is_none_or(|version| *version.borrow() >= Some(ClusterVersion::V0_3));
+        self.access.is_member_capability(name) && (is_upgraded || !is_new)
     }
 
     /// Encrypts and stores secrets, and finds the functions that use them.

@@ -407,6 +407,11 @@ impl Membership {
         self.members.clone()
     }
 
+    /// Watches the cluster version, as `MemberList::version` does.
+    pub fn version(&self) -> watch::Receiver<Option<ClusterVersion>> {
+        self.version.subscribe()
+    }
+
     /// The address at which peers reach this node.
     pub fn advertised(&self) -> SocketAddr {
         self.advertise

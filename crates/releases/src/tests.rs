@@ -76,7 +76,6 @@ impl Verifier for Runs {
 #[derive(Debug, Default)]
 struct Images {
     is_closed: AtomicBool,
-    has_v0_2_peer: AtomicBool,
     capacities: Vec<catalog::NodeCapacity>,
     /// The `VOLUME` paths by image; `None` if they cannot be read.
     volumes: std::collections::BTreeMap<&'static str, Option<Vec<&'static str>>>,
@@ -123,10 +122,6 @@ impl Capabilities for Images {
             available_bytes: Ok(1 << 30),
             disks: Vec::new(),
         })]
-    }
-
-    fn has_v0_2_peer(&self) -> bool {
-        self.has_v0_2_peer.load(Ordering::SeqCst)
     }
 
     fn node_capacities(&self) -> Vec<catalog::NodeCapacity> {

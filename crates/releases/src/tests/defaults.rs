@@ -1,5 +1,7 @@
 //! The defaults of scheduled commands, and the note about servers that scale to zero.
 
+use protocol::ClusterVersion;
+
 use super::*;
 
 fn job(program: &str) -> Value {
@@ -93,12 +95,14 @@ async fn function_that_gets_its_domain_later_has_the_defaults_of_a_server() {
 
 #[tokio::test(start_paused = true)]
 async fn newer_default_capabilities_wait_until_all_nodes_are_upgraded() {
-    let images = Arc::new(Images::default());
-    let shop = Shop::with_images(Arc::clone(&images));
+    let mut shop = Shop::with_images(Arc::default());
+    let (version, watched) = tokio::sync::watch::channel(None);
+    let catalog = shop.node.catalog.clone();
+    shop.releases = Releases::new(catalog.with_cluster_version(Some(watched)));
     let function = json!({"type": "container", "provider": {"image": "web:1"}});
     let server = json!({"function": function, "domains": ["shop.localhost"]});
-    for (has_v0_2_peer, expected) in [(true, 6), (false, Function::SERVER_CAPABILITIES.len())] {
-        images.has_v0_2_peer.store(has_v0_2_peer, Ordering::SeqCst);
+    for (current, expected) in [(ClusterVersion::V0_2, 6), (ClusterVersion::V0_3, 9)] {
+        version.send_replace(Some(current));
         apply(&shop, &server).await;
         let record = shop.node.catalog.read::<Function>("default", "job").await;
         let capabilities = record.unwrap().unwrap().sandbox().capabilities;

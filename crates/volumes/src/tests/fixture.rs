@@ -290,6 +290,7 @@ impl Cluster {
             },
         };
         let actors = supervisor::start(SupervisorArgs {
+            cluster_version: None,
             settings: Arc::clone(&settings),
             node_id: node_id.clone(),
             generation: Generation(1),

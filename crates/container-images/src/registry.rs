@@ -170,7 +170,7 @@ impl Registry {
         // Docker Hub counts only GET requests against its quota. A registry that a user chose must have served the
         // manifest, because it could otherwise state the digest of somebody else's private image.
         if let Some(digest) = Box::pin(self.stated_digest()).await
-            && (self.client.guard.is_none()
+            && (!self.is_chosen_by_user()
                 || manifests::find(&self.manifest_key(digest.as_str())).is_some())
         {
             return Ok(digest.to_string());
@@ -217,6 +217,11 @@ impl Registry {
             return Ok((digest, json, manifest.layers.unwrap_or_default()));
         }
         Err(manifest::nested_too_deeply())
+    }
+
+    /// Whether a member may control the registry, because it is neither Docker Hub nor one that the operator has configured.
+    pub(crate) fn is_chosen_by_user(&self) -> bool {
+        self.client.guard.is_some()
     }
 
     /// The registry and the repository, if the client has logged in.

@@ -55,15 +55,26 @@ impl Store {
         for (diff_id, layer) in configuration.diff_ids.iter().zip(blobs) {
             let diff_id = diff_id.clone();
             fetches.push(async move {
+                let download = || Box::pin(self.download(registry, &layer.digest, downloaded));
+                // Others who need a layer wait while it is added, so a member's registry must not be able to delay that.
+                let mut early = None;
+                if registry.is_chosen_by_user() && !self.may_reuse(&diff_id, audience) {
+                    early = Some(download().await.map_err(|error| error.in_layer(&diff_id))?);
+                }
                 let mut is_downloaded = false;
-                let download = Box::pin(async {
+                let blob = Box::pin(async {
                     is_downloaded = true;
-                    self.download(registry, &layer.digest, downloaded).await
+                    match early.take() {
+                        Some(file) => Ok(file),
+                        None => download().await,
+                    }
                 });
-                let lease = self.add_layer(diff_id, download, unpacked).await?;
+                let lease = self.add_layer(diff_id, blob, unpacked).await?;
                 if !is_downloaded && !self.may_reuse(&lease.diff_id, audience) {
-                    let download = Box::pin(self.download(registry, &layer.digest, downloaded));
-                    let file = download.await?;
+                    let file = match early {
+                        Some(file) => file,
+                        None => download().await?,
+                    };
                     verify(file, lease.diff_id.clone(), unpacked.clone()).await?;
                 }
                 self.record_finished_layer(&lease, audience);

@@ -24,7 +24,7 @@ use crate::Error;
 /// Where Docker looks for the certificate authorities of registries.
 const CERTIFICATES_DIR: &str = "/etc/docker/certs.d";
 
-/// Bounds a pull that keeps making progress, so that a registry which sends very slowly cannot keep its transfer slot.
+/// Bounds even a pull that keeps making progress, because a registry could send one byte at a time.
 pub(crate) const PULL_TIME_MAX: Duration = Duration::from_hours(1);
 
 /// How the node's own client reaches registries.

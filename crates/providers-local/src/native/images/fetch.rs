@@ -137,14 +137,20 @@ impl Images {
             transfers,
             ..
         } = &*self.0;
-        let _permit = transfers.acquire().await;
+        let permit = transfers.acquire().await;
         if let Some(present) = store.lease(digest) {
             return Ok(present);
         }
+        let limit = settings.pull_timeout;
         let has_engine = engine.answers().await;
         let mut export_error = None;
         if has_engine {
-            match engine.export(store, image, digest).await {
+            let exported = timeout(limit, engine.export(store, image, digest)).await;
+            let late = |_| {
+                let why = format!("the export took longer than {limit:?} (docker.pull_timeout)");
+                Err(images::Error::Unavailable(why))
+            };
+            match exported.unwrap_or_else(late) {
                 Ok(Some(exported)) => return Ok(exported),
                 Ok(None) => {}
                 Err(error) if is_final(&error) => return Err(classify(image, &error)),
@@ -157,7 +163,15 @@ impl Images {
                 .pull(&self.connect(image, Some(digest), credentials).await?)
                 .await
         };
-        let pulled = pull.await;
+        let mut pull = Box::pin(pull);
+        let pulled = match timeout(limit, &mut pull).await {
+            Ok(pulled) => pulled,
+            Err(_) => {
+                // A slow registry must not hold up the images of other spaces.
+                drop(permit);
+                pull.await
+            }
+        };
         count_pull(pulled.is_ok());
         let error = match (pulled, export_error) {
             (Ok(pulled), _) => return Ok(pulled),

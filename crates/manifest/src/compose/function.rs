@@ -601,6 +601,13 @@ impl FunctionWriter<'_, '_> {
         {
             self.table.set("portVariable", false);
         }
+        // pgAdmin moves to port 8080 if it cannot gain privileges, although it needs none for port 80 here.
+        let has_port = ["PGADMIN_LISTEN_PORT", "PGADMIN_ENABLE_TLS"]
+            .iter()
+            .any(|name| self.service.env.contains_key(*name));
+        if self.service.image.contains("pgadmin4") && !has_port {
+            self.table.set("env.PGADMIN_LISTEN_PORT", quoted("80"));
+        }
         let mut listed = Vec::new();
         for (file, name) in &self.mounts.secret_files {
             secrets.mark_used(name);

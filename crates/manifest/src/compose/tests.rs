@@ -104,6 +104,15 @@ fn no_service_keeps_a_timeout_of_30_seconds_and_other_limits_have_notes() {
     }
 }
 
+#[test]
+fn pgadmin_keeps_the_port_that_it_has_in_compose() {
+    for (environment, expected) in [("[]", "80"), ("[PGADMIN_LISTEN_PORT=5050]", "5050")] {
+        let service = format!("{{image: dpage/pgadmin4, environment: {environment}}}");
+        let (_, functions) = converted(&format!("services: {{one: {service}}}"), &[]);
+        assert_eq!(functions["one"]["env"]["PGADMIN_LISTEN_PORT"], expected);
+    }
+}
+
 const SHOP: &str = include_str!("../../samples/shop/compose.yaml");
 
 const SHOP_FILES: [(&str, &str); 3] = [

@@ -136,7 +136,7 @@ async fn image(
     console: &mut Console<'_>,
 ) -> Result<String, Failure> {
     let engine = Engine::find(how.engine.as_deref()).await?;
-    let built = images(
+    let mut built = images(
         &engine,
         &[manifest],
         &mut Images::new(),
@@ -145,6 +145,20 @@ async fn image(
         console,
     )
     .await?;
+    // Without a Dockerfile, only the manifest says what to run, but the image may be registered without the manifest.
+    if let Some(image) = built
+        .get_mut(manifest.id())
+        .filter(|_| manifest.has_steps())
+    {
+        let layer = Layer::of_program(image, manifest)?;
+        let options = BuildOptions {
+            platform: None,
+            no_cache: false,
+            timeout: source.build_timeout,
+        };
+        *image = format!("{}:{}", manifest.image_name()?, layer.tag());
+        engine.build_once(layer.context(), image, options).await?;
+    }
     push(&built, source, how, console).await?;
     Ok(names_for_nodes(&built, how)[manifest.id()].clone())
 }

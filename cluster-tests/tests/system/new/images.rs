@@ -137,11 +137,21 @@ async fn new_function_runs_from_image_and_updates() {
     assert_eq!(answer, "{\"hello\":\"Dear Ada!\"}\n");
     let record = sandbox.stored("greet").await;
     assert_eq!(record["type"], "container");
-    assert_eq!(record["provider"]["image"], image, "the same content");
+    let deployed = layers(&engine, &record["provider"]["image"]).await;
+    assert_eq!(deployed, layers(&engine, &image.into()).await);
     assert_eq!(sandbox.containers_of("greet").await.len(), 1);
-    // The image runs as an unprivileged user.
-    let inspected = ["image", "inspect", "--format", "{{.Config.User}}", image];
-    assert_eq!(engine.docker(&inspected).await.trim_end(), "65532:65532");
+    // Even without the manifest, the built image runs the program as an unprivileged user.
+    let inspected = [
+        "image",
+        "inspect",
+        "--format",
+        "{{.Config.User}} {{.Config.Cmd}}",
+        image,
+    ];
+    assert_eq!(
+        engine.docker(&inspected).await.trim_end(),
+        "65532:65532 [node main.js]"
+    );
 
     user.edit("greet/server.js", "hello", "welcome");
     let answer = user.stdout("", "up greet").await;

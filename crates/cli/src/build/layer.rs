@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use manifest::build_context::IgnoreRules;
-use manifest::{Files, Manifest, Step};
-use serde_json::json;
+use manifest::{Artifact, Files, Manifest, Step};
+use protocol::Space;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use support::data_dir::is_data_dir;
 use tempfile::TempDir;
@@ -92,6 +93,29 @@ impl Layer {
         Ok(stage().map_err(|error| function.copy_error(&error))?)
     }
 
+    /// Makes a context that gives `base` the user, entry point and command of a function, unless they contain secrets.
+    ///
+    /// # Errors
+    /// Fails if the context cannot be written.
+    pub(super) fn of_program(base: &str, function: &Manifest) -> Result<Self, Failure> {
+        let record =
+            Value::Object(function.record_fields(&Space::default_space(), Artifact::Image(base))?);
+        let mut layer = Self::new(base, None)?;
+        if let Some(user) = record["sandbox"]["user"].as_str() {
+            layer.add_instruction(&format!("USER {user}"));
+        }
+        for (instruction, field) in [("ENTRYPOINT", "entrypoint"), ("CMD", "command")] {
+            let words = &record["provider"][field];
+            if words
+                .as_array()
+                .is_some_and(|words| words.iter().all(Value::is_string))
+            {
+                layer.add_instruction(&format!("{instruction} {words}"));
+            }
+        }
+        Ok(layer.finish()?)
+    }
+
     fn stage(base: &str, files: &Files, project: Option<&Path>) -> io::Result<Self> {
         let mut layer = Self::new(base, project)?;
         layer.add_files(files)?;
@@ -117,6 +141,9 @@ impl Layer {
     }
 
     fn add_step(&mut self, step: &Step) -> io::Result<()> {
+        // The limits apply to each step.
+        self.bytes = 0;
+        self.entries = 0;
         // Some engines create the directory as the current user.
         self.add_instruction(&format!("USER {ROOT}"));
         if let Some(workdir) = &step.workdir {
@@ -179,13 +206,17 @@ impl Layer {
         })
     }
 
-    /// Lists the entries that were left out.
+    /// Lists the entries that were left out. For a project with steps, those in its `.dockerignore` are no surprise.
     pub(crate) fn warn_of_skipped(&self, console: &mut Console<'_>) -> io::Result<()> {
         let here = std::env::current_dir().unwrap_or_default();
-        for (paths, why) in [
-            (&self.private, "to keep secrets out"),
-            (&self.ignored, "by .dockerignore"),
-        ] {
+        let ignored = self
+            .project
+            .is_none()
+            .then_some((&self.ignored, "by .dockerignore"));
+        for (paths, why) in [(&self.private, "to keep secrets out")]
+            .into_iter()
+            .chain(ignored)
+        {
             let listed = paths.iter().take(LISTED_MAX);
             let listed = listed.map(|path| path.trim_prefix(&here));
             let mut names = Vec::from_iter(listed.map(|path| path.display().to_string()));
@@ -270,7 +301,8 @@ impl Layer {
             let for_rules = source.prefix.join(&relative);
             let is_ignored = source.rules.excludes(&for_rules);
             if is_private(&path) {
-                self.private.push(path);
+                let is_expected = is_ignored && self.project.is_some();
+                self.private.extend((!is_expected).then_some(path));
                 continue;
             }
             if is_ignored && !(is_dir && source.rules.may_include_below(&for_rules)) {

@@ -66,6 +66,17 @@ pub(crate) async fn failed_starts_name_their_cause(host: &Host) {
     }
     let record = json!({"provider": {"image": image, "command": ["true"]}, "sandbox": {"capabilities": ["FLY"]}});
     assert_fails_with(&host.call("capability", record).await, "FLY");
+
+    let provider = |script: &str| json!({"image": image, "command": ["sh", "-c", script]});
+    let forks = provider("for N in $(seq 20); do sleep 60 & done");
+    let record = json!({"provider": forks, "limits": {"threads": 10}});
+    assert_fails_with(&host.call("threads", record).await, "limits.threads");
+
+    let elsewhere = provider("exec httpd -f -p 127.0.0.1:9000");
+    let record = json!({"provider": elsewhere, "limits": {"startTimeoutSeconds": 6}});
+    let failed = host.call("port", record).await;
+    assert_fails_with(&failed, "the program listens on 127.0.0.1:9000");
+    assert_fails_with(&failed, "the start timeout is 6s");
 }
 
 pub(crate) async fn commands_get_input_and_a_terminal(host: &Host) {

@@ -103,12 +103,21 @@ async fn member_builds_through_a_node_that_uses_an_engine() {
     let first = show(&ada).await;
     assert!(first.contains("one "), "{first}");
 
-    // A change of code takes the step from the cache, also through the other node.
+    // A change of code runs no step.
     let ada = ada.with("HEARTH_API", &builder.config_url(""));
     ada.edit("shop/src/code.txt", "one", "two");
     ada.stdout("shop", "up").await;
     let second = show(&ada).await;
     assert_eq!(second, first.replace("one ", "two "));
+
+    // The live image cannot provide an earlier result, so that comes from the cache.
+    ada.edit("shop/deps.txt", "flask", "django");
+    ada.stdout("shop", "up").await;
+    let third = show(&ada).await;
+    assert_ne!(third, second);
+    ada.edit("shop/deps.txt", "django", "flask");
+    ada.stdout("shop", "up").await;
+    assert_eq!(show(&ada).await, second);
 
     bob.stdout("shop", "up").await;
     assert_ne!(show(&bob).await, second, "another space has its own cache");
@@ -124,10 +133,10 @@ async fn member_builds_through_a_node_that_uses_an_engine() {
     assert_eq!(show(&ada).await, second);
 
     ada.stdout("shop", "rollback").await;
-    assert_eq!(show(&ada).await, first);
-    for node in sandbox.nodes() {
+    assert_eq!(show(&ada).await, third);
+    for (node, expected) in sandbox.nodes().iter().zip([1.0, 2.0]) {
         let built = node.metric("hearth_build_steps_total", "built").await;
-        assert_eq!(built, 1.0, "{}", node.name());
+        assert_eq!(built, expected, "{}", node.name());
     }
 }
 

@@ -243,6 +243,7 @@ async fn write_output(
 ) -> io::Result<()> {
     let mut output = pin!(output);
     let mut decoder = Decoder::new(encoding);
+    let mut is_half_closed = false;
     loop {
         match decoder.take().map_err(io::Error::other)? {
             Some(Message::Data(bytes)) => {
@@ -251,20 +252,23 @@ async fn write_output(
                     return Ok(());
                 }
             }
-            Some(Message::Eof) => break,
+            Some(Message::Eof) => {
+                is_half_closed = true;
+                // This fails only if the client has left. Otherwise it may still be sending.
+                let _ = client.shutdown().await;
+            }
             Some(Message::Error(why)) => return Err(io::Error::other(why)),
             None => match timeout(SILENCE_MAX, output.try_next()).await {
                 Ok(Ok(Some(piece))) => decoder.push(&piece),
+                Ok(Ok(None)) if is_half_closed => return Ok(()),
+                // The node sends no keep-alives after the function's end.
+                Err(_) if is_half_closed => {}
                 Ok(Ok(None)) => return Err(io::Error::other("the node closed the connection")),
                 Ok(Err(error)) => return Err(error),
                 Err(_) => return Err(io::Error::other("the node has stopped responding")),
             },
         }
     }
-    // This fails only if the client has left. Otherwise it may still be sending.
-    let _ = client.shutdown().await;
-    while let Ok(Some(_)) = output.try_next().await {}
-    Ok(())
 }
 
 #[cfg(test)]

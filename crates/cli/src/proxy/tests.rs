@@ -91,6 +91,15 @@ async fn truncated_output_resets_the_client() {
 }
 
 #[tokio::test]
+async fn error_after_a_half_close_is_reported() {
+    let outcome = relay(async |ends: Ends| {
+        let frames = format!("{SWITCHED}\x01\0\0\0\0\x02\0\0\0\x04gone");
+        drop(ends.respond(&frames).await);
+    });
+    assert_eq!(outcome.await.unwrap_err().message, "gone");
+}
+
+#[tokio::test]
 async fn lines_are_used_with_an_old_node_or_a_proxy_without_upgrades() {
     for start in [
         "501 Not Implemented\r\nx-hearth-error: invalid_request",

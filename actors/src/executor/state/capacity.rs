@@ -22,7 +22,7 @@ use super::standby::Standby;
 use super::{InstancePlacement, Inventory, Turn, neighbours};
 use crate::instances::budget::Evictable;
 use crate::instances::budget::one_off::OneOffKind;
-use crate::instances::pool::{FreezeState, InstanceStatus, Pool};
+use crate::instances::pool::{InstanceStatus, Pool};
 use crate::instances::standby::Urgency;
 use crate::instances::stop_reason::StopReason;
 use crate::instances::{Budget, Kind};

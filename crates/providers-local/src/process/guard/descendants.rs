@@ -16,7 +16,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(5);
 /// Kills the process group and every descendant until none is left. Another thread reaps them.
 pub(super) fn kill(group: Pid) {
     for _ in 0..ROUNDS_MAX {
-        // Every descendant has an ancestor that is a child of the guard, so most commands need no search of /proc.
+        // The guard is a subreaper, so it has a child for as long as any descendant lives. This saves a search of /proc.
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         if waitid(Id::All, flags) == Err(Errno::ECHILD) {
             return;

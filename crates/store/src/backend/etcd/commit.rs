@@ -106,16 +106,14 @@ impl Cluster {
         for (key, precondition) in &transaction.preconditions {
             let key = self.full_key(key);
             compares.push(match precondition {
-                Precondition::Absent => Compare::create_revision(key.clone(), CompareOp::Equal, 0),
-                Precondition::Present => {
-                    Compare::create_revision(key.clone(), CompareOp::Greater, 0)
-                }
+                Precondition::Absent => Compare::create_revision(key, CompareOp::Equal, 0),
+                Precondition::Present => Compare::create_revision(key, CompareOp::Greater, 0),
                 Precondition::At(revision) => {
-                    Compare::mod_revision(key.clone(), CompareOp::Equal, signed(*revision)?)
+                    Compare::mod_revision(key, CompareOp::Equal, signed(*revision)?)
                 }
                 Precondition::NoneAfter(revision) => {
                     let next = signed(*revision)?.saturating_add(1);
-                    Compare::mod_revision(key.clone(), CompareOp::Less, next).with_prefix()
+                    Compare::mod_revision(key, CompareOp::Less, next).with_prefix()
                 }
                 Precondition::FewerThan(max) => {
                     return Err(refused(format!(

@@ -174,8 +174,10 @@ impl Capacity {
         let has_yielded =
             self.yielded_at.contains_key(&for_key) && inventory.present_with_memory(for_key) > 0;
         let awaits_stop = inventory.stops.frees_capacity_soon(now);
-        // A stop can take seconds, which is too long for a wake-up.
-        if has_yielded || (awaits_stop && entry.pool_kind().status().shrunk == 0) {
+        // A stop can take seconds, so a wake-up waits only for evictions. Otherwise it would stop all instances that cannot sleep.
+        let may_overtake =
+            entry.pool_kind().status().shrunk > 0 && !inventory.stops.awaits_eviction(now);
+        if has_yielded || (awaits_stop && !may_overtake) {
             return Vec::new();
         }
         let shortage = self.shortage(inventory, for_key);
@@ -363,7 +365,8 @@ impl Capacity {
             };
             let function = entry.function();
             let mut idle = pool.instances();
-            idle.retain(|instance| instance.is_open);
+            // An instance that could not sleep has drained itself. It stays a candidate until its stop begins.
+            idle.retain(|instance| instance.is_open || instance.sleep_obstacle.is_some());
             let open = u32::try_from(idle.len()).unwrap_or(u32::MAX);
             idle.retain(|instance| instance.busy == 0);
             idle.sort_by_key(|instance| {
@@ -415,10 +418,11 @@ impl Capacity {
 }
 
 impl Candidate {
-    /// Whether the instance is in a transition, after which it will have less memory, or be able to sleep.
+    /// Whether the instance is about to stop, or in a transition after which it will have less memory or be able to sleep.
     fn is_shrinking(&self) -> bool {
         let state = self.instance.freeze;
-        state.is_in_transition() && (state.is_frozen() || self.may_sleep)
+        self.instance.is_draining
+            || (state.is_in_transition() && (state.is_frozen() || self.may_sleep))
     }
 
     fn begin_sleep(&self, reason: StopReason) -> Option<Eviction> {

@@ -15,6 +15,7 @@ use super::starts::Starts;
 use super::stops::Stops;
 use super::turn::Turn;
 use crate::instances::budget::Reservation;
+use crate::instances::stop_reason::StopReason;
 use crate::instances::{Kind, PoolKind, Pools};
 
 /// Owns the records and the instances of this node, and answers the questions that span them.
@@ -210,8 +211,12 @@ impl Inventory {
             return;
         };
         let kind = entry.provider();
-        for (id, reservation) in entry.remove_drained(self.is_shutting_down) {
-            self.stop(kind, key, id, Some(reservation), turn);
+        for (id, reservation, reason) in entry.remove_drained(self.is_shutting_down) {
+            self.stop(kind, key, id.clone(), Some(reservation), turn);
+            // This includes an instance that was to sleep for its memory, and could not.
+            if reason == StopReason::LeastValuable {
+                self.stops.await_capacity(&id, turn.now);
+            }
         }
     }
 

@@ -182,6 +182,15 @@ impl Stops {
         }
     }
 
+    /// Like [`Self::frees_capacity_soon`], for the instances that were evicted.
+    pub(super) fn awaits_eviction(&self, now: Instant) -> bool {
+        let mut awaited = self
+            .pending
+            .values()
+            .filter(|stop| now < stop.awaited_until);
+        awaited.any(|stop| stop.held.as_ref().is_none_or(|held| held.is_slow))
+    }
+
     pub(super) fn frees_capacity_soon(&self, now: Instant) -> bool {
         self.pending.values().any(|stop| now < stop.awaited_until)
     }

@@ -114,6 +114,18 @@ async fn instance_with_a_connection_stops_and_the_history_says_why() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn wake_up_stops_only_one_of_the_instances_that_cannot_sleep() {
+    let node = sleeping_node(site()).await;
+    node.provider.set_freezer(FreezerScript::default());
+    node.provider.delay_stops(Duration::from_secs(2));
+    for id in ["first", "second"] {
+        start(&node, id, site()).await;
+    }
+    assert_eq!(invoke(&node, "site").await, StartKind::Warm);
+    assert_eq!(node.provider.counts().stops, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn frozen_function_sleeps_unless_it_has_a_connection_or_opts_out() {
     let node = sleeping_node(container(4000, &json!({"freeze": true}))).await;
     assert_eq!(actions(&node, "site"), ["start", "freeze", "sleep"]);

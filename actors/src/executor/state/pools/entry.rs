@@ -565,7 +565,10 @@ impl PoolEntry {
     }
 
     /// Removes the draining instances that have finished their calls.
-    pub(crate) fn remove_drained(&self, is_shutdown: bool) -> Vec<(InstanceId, Reservation)> {
+    pub(crate) fn remove_drained(
+        &self,
+        is_shutdown: bool,
+    ) -> Vec<(InstanceId, Reservation, StopReason)> {
         let Some(pool) = self.pool() else {
             return Vec::new();
         };
@@ -583,17 +586,13 @@ impl PoolEntry {
             .filter(|instance| !instance.freeze.is_in_transition())
         {
             if let Some(reservation) = pool.remove(&instance.id) {
-                let mut reason = instance
-                    .stop_reason
-                    .unwrap_or(usual_reason)
-                    .as_str()
-                    .to_owned();
-                reason.extend(
+                let reason = instance.stop_reason.unwrap_or(usual_reason);
+                let mut text = reason.as_str().to_owned();
+                text.extend(
                     (instance.sleep_obstacle).map(|why| format!("; it cannot sleep because {why}")),
                 );
-                pool.history()
-                    .record(Step::Stop, Some(&instance.id), reason);
-                removed.push((instance.id, reservation));
+                pool.history().record(Step::Stop, Some(&instance.id), text);
+                removed.push((instance.id, reservation, reason));
             }
         }
         removed

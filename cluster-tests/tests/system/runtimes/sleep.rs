@@ -31,8 +31,12 @@ fn connected_server(image: &str, target: &str) -> Value {
 }
 
 async fn check(runtime: &str) {
-    let host =
-        Host::start_with(builder(runtime).env("HEARTH_EXECUTOR__MEMORY_MAX", "200MiB")).await;
+    let host = Host::start_with(
+        builder(runtime)
+            .nodes(1)
+            .env("HEARTH_EXECUTOR__MEMORY_MAX", "200MiB"),
+    )
+    .await;
     let shell = host.image(&[]).await;
     let node_address = "$(echo ${HEARTH_URL#http://} | tr : ' ')";
     let mut instances = Vec::new();

@@ -16,7 +16,7 @@ use protocol::build::{BuildSupport, BuiltStep, StepEvent};
 use protocol::time::format_duration;
 use protocol::{ClusterVersion, Component, Effect, ErrorCode, Failure, NodeId, Space};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::runner::StepRunner;
@@ -31,8 +31,6 @@ const EVENTS_MAX: usize = 16;
 /// How often a step starts again after it was interrupted.
 const RESTARTS_MAX: u32 = 2;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a client that has stopped reading has to take the last event.
-const LAST_EVENT_TIMEOUT: Duration = Duration::from_mins(10);
 /// Only a backstop: the peer enforces its own limits, and a lost peer is noticed by its route.
 const PEER_TIMEOUT: Duration = Duration::from_hours(24);
 
@@ -151,11 +149,10 @@ impl Builds {
     }
 
     async fn serve(&self, id: u64, step: &Step, events: &Events) {
-        let stopping = || until(|| self.runner.is_stopping());
         let result = tokio::select! {
             biased;
             () = events.closed() => None,
-            () = stopping() => Some(Err(format!("node {} is stopping; run the build again", self.runner.node_name))),
+            () = until(|| self.runner.is_stopping()) => Some(Err(format!("node {} is stopping; run the build again", self.runner.node_name))),
             result = Box::pin(self.build(id, step, events)) => Some(result),
         };
         let outcome = match &result {
@@ -169,11 +166,8 @@ impl Builds {
         tracing::info!(space = %step.space, outcome, error = error.map(String::as_str), "build step finished");
         let Some(result) = result else { return };
         let last = result.map_or_else(StepEvent::Error, StepEvent::Built);
-        tokio::select! {
-            biased;
-            _ = timeout(LAST_EVENT_TIMEOUT, events.send(last)) => {}
-            () = stopping() => {}
-        }
+        // `limits.write_timeout` disconnects a client that has stopped reading.
+        let _ = events.send(last).await;
     }
 
     /// Tries the nodes in turn until one finishes the step, and waits while they are only busy.

@@ -1,6 +1,7 @@
 //! Runs a build step on this node: reserves its memory, passes its output on, and stores its layer.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use blob_store::{Packages, StepEntry};
@@ -14,7 +15,6 @@ use providers::{BuildLimit, BuildLimits, BuildStep, BuiltLayer, Launch, StepOutc
 use tokio::sync::mpsc;
 
 use super::queue::SpaceQueue;
-use crate::actor_table::ActorTable;
 use crate::instances::budget::one_off::{
     OneOffKind, OneOffRefusal, OneOffRequest, OneOffReservation,
 };
@@ -38,7 +38,8 @@ pub(crate) struct StepRunner {
     pub(super) node_name: String,
     pub(super) settings: BuildsSettings,
     pub(super) site: SiteReader,
-    actor_table: ActorTable,
+    /// Set when the node begins to shut down.
+    is_stopping: Arc<AtomicBool>,
     packages: Option<Packages>,
     queue: SpaceQueue,
 }
@@ -47,14 +48,14 @@ impl StepRunner {
     pub(crate) fn new(
         settings: &Settings,
         site: SiteReader,
-        actor_table: ActorTable,
+        is_stopping: Arc<AtomicBool>,
         packages: Option<Packages>,
     ) -> Self {
         Self {
             node_name: settings.node.name.clone(),
             settings: settings.builds.clone(),
             site,
-            actor_table,
+            is_stopping,
             packages,
             queue: SpaceQueue::default(),
         }
@@ -65,7 +66,7 @@ impl StepRunner {
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        self.actor_table.is_draining()
+        self.is_stopping.load(Ordering::Acquire)
     }
 
     pub(super) fn free_memory_mb(&self) -> u64 {

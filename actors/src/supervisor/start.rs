@@ -466,7 +466,7 @@ impl Startup {
         let runner = StepRunner::new(
             &self.parts.settings,
             self.site_reader.clone(),
-            self.actor_table.clone(),
+            Arc::clone(self.actor_table.draining()),
             self.parts.packages.clone(),
         );
         let peers = (self.peers.clone(), handlers);

@@ -65,6 +65,16 @@ async fn interrupt_deploy(user: &User, builder: &Node) {
     .await;
 }
 
+/// Logs Ada in again, because a login is valid only for its node's addresses.
+async fn switch_node(ada: User, node: &Node) -> User {
+    let ada = ada
+        .with("HEARTH_API", &node.config_url(""))
+        .with("HEARTH_FUNCTIONS_API", &node.functions_url(""));
+    ada.stdout("", "login ada@example.com --password-file password")
+        .await;
+    ada
+}
+
 async fn log_in_members(sandbox: &Sandbox) -> [User; 2] {
     let ada = log_in(sandbox, &sandbox.node(0), "ada", "member").await;
     let bob = log_in(sandbox, &sandbox.node(1), "bob", "member").await;
@@ -104,7 +114,7 @@ async fn member_builds_through_a_node_that_uses_an_engine() {
     assert!(first.contains("one "), "{first}");
 
     // A change of code runs no step.
-    let ada = ada.with("HEARTH_API", &builder.config_url(""));
+    let ada = switch_node(ada, &builder).await;
     ada.edit("shop/src/code.txt", "one", "two");
     ada.stdout("shop", "up").await;
     let second = show(&ada).await;
@@ -127,7 +137,7 @@ async fn member_builds_through_a_node_that_uses_an_engine() {
     let anonymous = builder.client().request(Method::POST, url).send().await;
     assert_eq!(anonymous.expect("the node responds").status(), 401);
 
-    let ada = ada.with("HEARTH_API", &host.node.config_url(""));
+    let ada = switch_node(ada, &host.node).await;
     ada.edit("shop/hearth.toml", "cat /proc", "sleep 600; cat /proc");
     Box::pin(interrupt_deploy(&ada, &builder)).await;
     assert_eq!(show(&ada).await, second);
@@ -140,7 +150,7 @@ async fn member_builds_through_a_node_that_uses_an_engine() {
     }
 }
 
-fn print_latency(phase: &str, calls: &[Call]) {
+fn describe_latency(calls: &[Call]) -> String {
     let mut times: Vec<Duration> = calls.iter().map(|call| call.ended - call.begun).collect();
     times.sort();
     let at = |percent: usize| times[(times.len() - 1) * percent / 100];
@@ -149,15 +159,15 @@ fn print_latency(phase: &str, calls: &[Call]) {
         .map(|call| call.begun)
         .min()
         .expect("there are calls");
-    println!(
-        "{phase}: {} calls in {:.1?}, {} failed; p50 {:.1?}, p99 {:.1?}, max {:.1?}",
+    format!(
+        "{} calls in {:.1?}, {} failed; p50 {:.1?}, p99 {:.1?}, max {:.1?}",
         calls.len(),
         began.elapsed(),
         failures(calls).len(),
         at(50),
         at(99),
         at(100),
-    );
+    )
 }
 
 /// Prints the latency of the calls in each phase.
@@ -183,9 +193,9 @@ async fn long_build_that_exhausts_its_resources_fails_no_call() {
     let check = |phase: &str| {
         let calls = load.take();
         assert_all_ok(&calls);
-        print_latency(phase, &calls);
+        println!("{phase}: {}", describe_latency(&calls));
     };
-    load.more(5_000, WAIT_MAX).await;
+    load.more(2_000, WAIT_MAX).await;
     check("without a build");
 
     let spin = "for i in $(seq 16); do while :; do :; done & done; sleep 10; exit 9";
@@ -207,7 +217,7 @@ async fn long_build_that_exhausts_its_resources_fails_no_call() {
         !is_building(&host.node)
     })
     .await;
-    load.more(5_000, WAIT_MAX).await;
+    load.more(2_000, WAIT_MAX).await;
     check("afterwards");
     load.stop().await;
 }

@@ -13,7 +13,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use gateway_core::revocation::Interactive;
-use gateway_core::{AuditNote, Error, GatewayState, PathParams};
+use gateway_core::{AuditNote, Endless, Error, GatewayState, PathParams};
 use http::header;
 use protocol::Space;
 use protocol::api::Errors;
@@ -98,7 +98,14 @@ pub(super) async fn run_step(
         last_piece: |failure| json_line(&StepEvent::Error(failure.message.clone())),
     };
     let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
-    Ok((headers, Extension(interactive), Body::from_stream(lines)).into_response())
+    // A node that stops ends the step instead of waiting for it.
+    Ok((
+        headers,
+        Extension(interactive),
+        Extension(Endless),
+        Body::from_stream(lines),
+    )
+        .into_response())
 }
 
 fn builds(shared: &GatewayState) -> Result<&Arc<Builds>, Error> {

@@ -32,6 +32,7 @@ async fn relay(script: impl AsyncFnOnce(Ends)) -> Result<(), Failure> {
     let url = format!("http://{}", node.local_addr().unwrap());
     let words = ["hearth", "--api", &url, "proxy", "db", "5432"];
     let mut options = crate::testing::Hearth::parse_from(words).options;
+    options.api = url.parse().unwrap();
     let dir = tempfile::tempdir().unwrap();
     options.credentials_file = Some(dir.path().join("credentials.json"));
     let args = ProxyArgs {

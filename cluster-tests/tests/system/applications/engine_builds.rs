@@ -1,5 +1,7 @@
 //! Images that the user's engine builds for `hearth up`.
 
+use cluster_tests::NodeOptions;
+
 use crate::new::user::{User, printed};
 use crate::runtimes::support::{Host, builder};
 
@@ -14,8 +16,11 @@ async fn deploy(user: &User, line: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn engine_exports_only_the_changed_layer() {
-    let node = builder("native").nodes(1);
-    let host = Host::start_with(node.env("HEARTH_DOCKER__HOST", "unix:///missing")).await;
+    let without_engine = NodeOptions {
+        docker_host: Some("unix:///missing".to_owned()),
+        ..NodeOptions::default()
+    };
+    let host = Host::start_with(builder("native").node(without_engine)).await;
     let engine = host.sandbox.engine();
     let user = User::new(&host.sandbox, &host.node).with("DOCKER_HOST", engine.host());
     let base = host.image(&[]).await;

@@ -32,7 +32,7 @@ fn project(manifest: &str) -> Work {
     for (name, text) in [
         ("deps.txt", "flask"),
         ("main.py", "one"),
-        (".dockerignore", "hearth.toml\nsaid\n*.db"),
+        (".dockerignore", "hearth.toml\nengine\nsaid\n*.db"),
     ] {
         fs::write(work.path(name), text).unwrap();
     }

@@ -323,3 +323,30 @@ impl Builds {
 fn refusal(code: ErrorCode, why: String) -> Failure {
     Failure::new(code, Component::Gateway, Effect::Refused, why)
 }
+
+#[cfg(test)]
+mod tests {
+    use cluster::membership::scripted::member;
+
+    use super::*;
+    use crate::fixtures::TestNode;
+
+    #[tokio::test(start_paused = true)]
+    async fn old_node_prevents_builds_and_unheard_node_leaves_them_unknown() {
+        let node = TestNode::start().await;
+        let builds = &node.running.control.builds;
+        let mut peer = member("n2", &[]);
+        node.peers.script(&peer.id, []);
+        peer.state.cluster_version = ClusterVersion::V0_2;
+        node.set_members([peer]).await;
+        let reason = builds.support().await.unwrap().reason.unwrap();
+        assert!(reason.ends_with("node n2 runs version 0.2"), "{reason}");
+
+        node.set_members([member("n2", &[])]).await;
+        node.peers.answer_queries("true");
+        assert!(builds.support().await.unwrap().available);
+        node.peers.hang_queries();
+        let failure = builds.support().await.unwrap_err();
+        assert_eq!(failure.code, ErrorCode::EngineUnavailable);
+    }
+}

@@ -23,7 +23,7 @@ const FIRST: &str = r#"mkdir /t; cd /t
         mkdir -p $dir; echo $dir >$dir/file-${dir##*/}
     done
     for file in gone moved over mode owner time appended to-dir source linked capable recapped; do echo $file >$file; done
-    ln linked linked-too; ln -s source link; function xattr capable security.capability $CAPABILITY
+    ln linked linked-too; ln -s source link; /bin/function xattr capable security.capability $CAPABILITY
     find . ! -type l -exec touch -d '2001-02-03 04:05:06' {} +"#;
 const SECOND: &str = r#"cd /t
     rm -r gone deleted replaced emptied/* to-file to-link to-dir link
@@ -37,7 +37,7 @@ const SECOND: &str = r#"cd /t
     ln source source-2; chmod 600 linked; echo new >fresh; ln fresh kept/fresh
     mkfifo fifo; truncate -s 3M sparse; echo end >>sparse; echo new >'with space é'
     long=$(printf %0200d 0); mkdir -p $long/$long; echo new >$long/$long/$long; ln -s $long/$long long-link; ln $long/$long/$long z
-    function xattr recapped security.capability $CAPABILITY"#;
+    /bin/function xattr recapped security.capability $CAPABILITY"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn layers_have_the_same_files_as_dockers() {
@@ -63,7 +63,7 @@ async fn layers_have_the_same_files_as_dockers() {
     // The two runs differ in the times of new files.
     let list = format!(
         "({LIST}) | sed -E 's/^(1[5-9]|2[0-9])[0-9]{{8}} /now /'; {LIST_LINKS}
-        function xattr /t/capable security.capability; function xattr /t/recapped security.capability"
+        /bin/function xattr /t/capable security.capability; /bin/function xattr /t/recapped security.capability"
     );
     let ours = builder.read(&list).await;
     assert_same_lines(&ours, &run("--rm", &list), "Docker");
@@ -106,11 +106,11 @@ async fn random_changes_survive_the_capture() {
 #[tokio::test(flavor = "multi_thread")]
 async fn user_attributes_follow_a_renamed_file() {
     let mut builder = Builder::start().await;
-    let script = "echo a >a; function xattr a user.one 0a00ff";
+    let script = "echo a >a; /bin/function xattr a user.one 0a00ff";
     builder.add_script(script).await;
-    let script = "mv a b; function xattr b user.two 02";
+    let script = "mv a b; /bin/function xattr b user.two 02";
     builder.add_script(script).await;
-    let script = "cat b; function xattr b user.one; function xattr b user.two";
+    let script = "cat b; /bin/function xattr b user.one; /bin/function xattr b user.two";
     assert_eq!(builder.read(script).await, "a\n0a00ff\n02\n");
     builder.finish().await;
 }

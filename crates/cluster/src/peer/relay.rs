@@ -9,6 +9,7 @@ use std::{fmt, io};
 
 use futures_util::future::{BoxFuture, Either, select};
 use http1::WhenWoken;
+use protocol::tunnel::DATA_BYTES_MAX;
 use protocol::{FunctionId, Space, Version};
 use rustix::net::sockopt::set_socket_linger;
 use rustls::ClientConfig;
@@ -104,10 +105,12 @@ impl Upstream {
     pub async fn relay_stream(self, client: &mut DuplexStream) -> io::Result<()> {
         match self {
             Self::Local(WorkerConnection { mut stream, lease }) => {
-                copy(&mut stream, client, lease).await
+                begin(&stream)?;
+                copy_until(&mut stream, client, DATA_BYTES_MAX, lease).await?;
+                finish(&stream)
             }
             Self::Peer(mut peer, gone) => {
-                copy_until(client, &mut *peer, pin!(gone.cancelled())).await
+                copy_until(client, &mut *peer, DATA_BYTES_MAX, pin!(gone.cancelled())).await
             }
         }
     }
@@ -176,16 +179,17 @@ async fn copy(
     abort: impl Future<Output = ()> + Unpin,
 ) -> io::Result<()> {
     begin(container)?;
-    copy_until(container, other, abort).await?;
+    copy_until(container, other, BUFFER_BYTES, abort).await?;
     finish(container)
 }
 
 async fn copy_until(
     first: &mut (impl AsyncRead + AsyncWrite + Unpin),
     second: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    buffer_bytes: usize,
     abort: impl Future<Output = ()> + Unpin,
 ) -> io::Result<()> {
-    let copying = copy_bidirectional_with_sizes(first, second, BUFFER_BYTES, BUFFER_BYTES);
+    let copying = copy_bidirectional_with_sizes(first, second, buffer_bytes, buffer_bytes);
     match select(pin!(copying), WhenWoken::new(abort)).await {
         Either::Left((copied, _)) => copied.map(drop),
         Either::Right(_) => Err(io::ErrorKind::ConnectionAborted.into()),

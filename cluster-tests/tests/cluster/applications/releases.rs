@@ -1,6 +1,7 @@
 //! A release is whole: the one before it ends, calls stay in it, and nothing blocks the next one.
 
 use cluster_tests::api::function_path;
+use cluster_tests::full_length;
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
@@ -102,11 +103,11 @@ async fn rollback_cancels_a_release_and_lets_its_command_finish() {
     assert_eq!(site.page("/").await["release"], "one");
 }
 
-/// A hundred functions, each with a domain that names the release.
-fn hundred_functions(release: &str) -> Value {
+/// Functions that each have a domain which names the release.
+fn many_functions(len: usize, release: &str) -> Value {
     let provider = json!({"command": [PROGRAM], "env": {"RELEASE": release}});
     let function = json!({"type": "process", "provider": provider});
-    let all = (0..100).map(|number| {
+    let all = (0..len).map(|number| {
         let domain = format!("f{number}.{release}.example.com");
         let spec = json!({"function": function, "domains": [domain]});
         (format!("f{number}"), spec)
@@ -115,13 +116,15 @@ fn hundred_functions(release: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_hundred_functions_with_domains_deploy_and_roll_back_on_a_default_etcd() {
+async fn heavy_large_application_deploys_and_rolls_back_on_a_default_etcd() {
     let site = Site::start(2).await;
-    for (release, changes) in [("one", 200), ("two", 300)] {
-        let deployed = site.deploy(hundred_functions(release)).await;
+    // The short form also exceeds etcd's limit of 128 operations.
+    let len = if full_length() { 100 } else { 24 };
+    for (release, changes) in [("one", 2 * len), ("two", 3 * len)] {
+        let deployed = site.deploy(many_functions(len, release)).await;
         assert_eq!(deployed["changes"].as_array().unwrap().len(), changes);
     }
-    let stored = site.sandbox.stored("f99").await;
+    let stored = site.sandbox.stored("f23").await;
     assert_eq!(stored["provider"]["env"]["RELEASE"], "two", "{stored}");
 
     let path = format!("{APPLICATION}/rollback");
@@ -129,14 +132,14 @@ async fn heavy_hundred_functions_with_domains_deploy_and_roll_back_on_a_default_
     let begun = site.node.config(Method::POST, &path, Some(&first)).await;
     let rollback = site.wait_ended(&release_path(&begun)).await;
     assert_eq!(rollback["status"], "live", "{rollback}");
-    let stored = site.sandbox.stored("f99").await;
+    let stored = site.sandbox.stored("f23").await;
     assert_eq!(stored["provider"]["env"]["RELEASE"], "one", "{stored}");
     let domains = site
         .node
         .config(Method::GET, "/v1/spaces/default/domains", None)
         .await;
     assert!(
-        domains.body.contains("f99.one.") && !domains.body.contains(".two."),
+        domains.body.contains("f23.one.") && !domains.body.contains(".two."),
         "{domains:?}"
     );
 }

@@ -102,7 +102,7 @@ impl WorkerInstance {
         }
     }
 
-    async fn check_port(&self, deadline: Instant) -> Result<(), Error> {
+    async fn check_port(&self, function: &Function, deadline: Instant) -> Result<(), Error> {
         let Some((port, address)) = self.port.zip(self.address) else {
             return Ok(());
         };
@@ -112,12 +112,17 @@ impl WorkerInstance {
             .max(Instant::now() + CHECK_TIME_MIN);
         match wait_ready(address, until.min(ready_until(deadline)), self.end.wait()).await {
             Err(NotReady::TimedOut(last)) => {
-                let seconds = self.started.elapsed().as_secs();
+                // The node's default is not known here.
+                let waited = function.own_start_timeout();
+                let seconds = waited
+                    .unwrap_or_default()
+                    .max(self.started.elapsed())
+                    .as_secs();
                 let diagnosis = self.diagnosis.as_deref().map(Diagnose::diagnose);
                 let diagnosis = diagnosis.unwrap_or_default();
                 Err(Error::StartFailed {
                     why: format!(
-                        "nothing listened on port {port} after {seconds} s ({last}){diagnosis}; a worker with a `port` must listen on \
+                        "nothing listened on port {port} within {seconds} s ({last}){diagnosis}; a worker with a `port` must listen on \
                          0.0.0.0:{port}, not on 127.0.0.1 or localhost; remove the field if it takes no connections, or raise \
                          limits.startTimeoutSeconds"
                     ),
@@ -157,8 +162,9 @@ impl Invoke for WorkerInstance {
         self.end.why().is_none()
     }
 
-    async fn invoke(&self, _: &Function, check: &Invocation) -> Result<Reply, Error> {
-        self.check_port(check.deadline.instant().into()).await?;
+    async fn invoke(&self, function: &Function, check: &Invocation) -> Result<Reply, Error> {
+        self.check_port(function, check.deadline.instant().into())
+            .await?;
         match self.end.why() {
             Some(why) => Err(Error::StartFailed {
                 why: why.to_owned(),

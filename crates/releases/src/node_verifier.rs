@@ -184,7 +184,7 @@ impl NodeVerifier {
         let logged = output_of(&lines.unwrap_or_default(), invocation, since_ms);
         failed.output = logged.or(failed.output);
         let output = failed.output.as_deref().unwrap_or_default();
-        protocol::hint::add_host_ports(&mut failed.failure.message, function, output);
+        add_hint(&mut failed.failure.message, function, output);
         failed
     }
 
@@ -332,8 +332,15 @@ impl NodeVerifier {
 /// Adds the cause that the output suggests.
 fn with_hint(mut rejection: Rejection, function: &Function) -> Rejection {
     let output = rejection.output.as_deref().unwrap_or_default();
-    protocol::hint::add_host_ports(&mut rejection.why, function, output);
+    add_hint(&mut rejection.why, function, output);
     rejection
+}
+
+/// The logs also have the node's line about a failed start, whose refused connection is not the program's.
+fn add_hint(message: &mut String, function: &Function, output: &str) {
+    let is_of_program = |line: &&str| !line.starts_with(protocol::hint::START_FAILED);
+    let lines: Vec<_> = output.lines().filter(is_of_program).collect();
+    protocol::hint::add_host_ports(message, function, &lines.join("\n"));
 }
 
 /// Whether nothing ran and a retry may succeed, because a node lacks capacity or does not know the version yet.
@@ -480,5 +487,17 @@ mod tests {
         assert_eq!(output_of(&lines, Some("check"), 9).as_deref(), expected);
         assert_eq!(output_of(&lines, None, 4).as_deref(), expected);
         assert_eq!(output_of(&lines, Some("silent"), 9), None);
+    }
+
+    #[test]
+    fn only_a_refused_connection_of_the_program_suggests_host_ports() {
+        let record = br#"{"type": "container", "provider": {"image": "a"}}"#;
+        let function = Function::parse("default", Some("f"), record).unwrap();
+        for (prefix, has_hint) in [("", true), (protocol::hint::START_FAILED, false)] {
+            let output = format!("{prefix}Connection refused");
+            let mut message = String::new();
+            add_hint(&mut message, &function, &output);
+            assert_eq!(message.contains("docker.host_ports"), has_hint);
+        }
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn recipe(project: &Project<'_>, procfile: &mut Procfile) -> Result<R
     }
     let needs_sources = package.install_needs_sources()
         || project.has(".yarnrc.yml")
-        || project.read("pnpm-workspace.yaml")?.contains("packages:");
+        || has_members(&project.read("pnpm-workspace.yaml")?);
     let mut copy = vec!["package.json", lock_file, "pnpm-workspace.yaml", "patches"];
     copy.dedup();
     copy.retain(|name| project.has(name) && !needs_sources);
@@ -122,6 +122,15 @@ process.env = {{ HOST = "127.0.0.1", HOSTNAME = "127.0.0.1" }}
         local_build,
         can_sleep: is_node && package.depends_on("express"),
     })
+}
+
+/// Whether a `pnpm-workspace.yaml` lists packages other than the project itself. It may only hold settings.
+fn has_members(workspace: &str) -> bool {
+    let (_, rest) = workspace.split_once("packages:").unwrap_or_default();
+    let mut entries = rest
+        .lines()
+        .take_while(|line| !line.starts_with(char::is_alphabetic));
+    entries.any(|entry| entry.contains(char::is_alphanumeric) || entry.contains('*'))
 }
 
 /// Returns the name of a file that images normally lack, if it exists, has no credentials, and is shared through git.

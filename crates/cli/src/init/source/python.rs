@@ -194,9 +194,8 @@ impl Django {
         };
         // Unlike Gunicorn, this server also serves static files while DEBUG is on.
         web.local = Some("python manage.py runserver --noreload 127.0.0.1:$PORT".to_owned());
-        web.comments += &guess_if(
-            true,
-            "Django's ALLOWED_HOSTS includes your domain, and its database is not a local file",
+        web.comments += &format!(
+            "{GUESS}Django's ALLOWED_HOSTS includes your domain, and its database is not a local file\n"
         );
         web.comments += &guess_if(
             self.collect_static().is_none(),

@@ -322,6 +322,31 @@ fn installation_gets_the_sources_if_it_needs_them() {
 }
 
 #[test]
+fn pnpm_gets_the_sources_only_for_a_workspace_with_members() {
+    let lists = json!(["package.json", "pnpm-lock.yaml", "pnpm-workspace.yaml"]);
+    for (workspace, expected) in [
+        ("onlyBuiltDependencies:\n  - sharp", &lists),
+        (
+            "packages:\n  - .\nonlyBuiltDependencies:\n  - sharp",
+            &lists,
+        ),
+        ("packages:\n  - .\n  - docs", &json!(["."])),
+        ("packages: ['*']", &json!(["."])),
+    ] {
+        let manifest = init(&[
+            EXPRESS,
+            ("pnpm-lock.yaml", ""),
+            ("pnpm-workspace.yaml", workspace),
+        ]);
+        assert_eq!(
+            &find_step(&manifest, "pnpm install")["copy"],
+            expected,
+            "{workspace}"
+        );
+    }
+}
+
+#[test]
 fn private_files_are_not_named_in_steps() {
     let shop = Shop::new(&[
         (
@@ -468,7 +493,10 @@ fn existing_dockerignore_is_only_extended() {
 #[test]
 fn dockerfile_wins_unless_source_is_requested() {
     let files = [EXPRESS, ("Dockerfile", "FROM a")];
-    assert!(init(&files)["defaults"].is_null());
+    let shop = Shop::new(&files);
+    let outcome = run_line(&format!("init {}", shop.dir.display()), "", false);
+    assert!(outcome.err.contains("hearth init --source"), "{outcome:?}");
+    assert!(!shop.read(FILE).contains("image.steps"));
     assert_eq!(
         Shop::new(&files).init(" --source")["defaults"]["image"]["user"],
         "node"

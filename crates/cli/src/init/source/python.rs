@@ -91,7 +91,11 @@ pub(super) fn recipe(project: &Project<'_>, procfile: &mut Procfile) -> Result<R
         steps += &format!(
             "  {{ copy = {copy}, run = \"{UV} --frozen --no-install-local --compile-bytecode\" }},"
         );
-        (format!("{UV} --locked && "), "uv sync --inexact".to_owned())
+        let add_server = missing_server.replace(' ', "\nuv pip install ");
+        (
+            format!("{UV} --locked && "),
+            format!("uv sync --inexact{add_server}"),
+        )
     } else {
         steps +=
             &format!("  {{ copy = {copy}, run = \"{PIP} -r requirements.txt{missing_server}\" }},");

@@ -261,6 +261,8 @@ fn uv_installs_the_lock_file_before_the_sources() {
     );
     assert_eq!(find_step(&manifest, "--locked")["copy"], json!(["."]));
     assert!(find_step(&manifest, "ignore uv uvicorn")["copy"].is_null());
+    let local_build = &manifest["functions"]["shop"]["process"]["build"][2];
+    assert_eq!(local_build, "uv sync --inexact\nuv pip install uvicorn");
 }
 
 #[test]

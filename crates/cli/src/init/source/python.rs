@@ -196,6 +196,12 @@ impl Django {
         else {
             return;
         };
+        // A step has collected the static files, and the program's user cannot overwrite them.
+        if self.collect_static().is_some() {
+            let mut commands = Vec::from_iter(web.line.split("&&").map(str::trim));
+            commands.retain(|command| !is_collect_static(command));
+            web.line = commands.join(" && ");
+        }
         // Unlike Gunicorn, this server also serves static files while DEBUG is on.
         web.local = Some("python manage.py runserver --noreload 127.0.0.1:$PORT".to_owned());
         web.comments += &format!(
@@ -209,6 +215,11 @@ impl Django {
             web.comments += "# release = [\"python\", \"manage.py\", \"migrate\"]\n";
         }
     }
+}
+
+/// Whether a shell command only collects static files.
+fn is_collect_static(command: &str) -> bool {
+    command.contains("manage.py collectstatic") && !command.contains([';', '|'])
 }
 
 /// Reads the modules near the project's root, without tests. The shallowest come first.

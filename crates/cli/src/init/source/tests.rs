@@ -114,6 +114,22 @@ fn django_project_gets_its_processes_static_files_and_key() {
 }
 
 #[test]
+fn static_files_are_collected_by_a_step_and_not_at_each_start() {
+    let procfile = "web: python manage.py migrate && python manage.py collectstatic --no-input && gunicorn shop.wsgi";
+    let manifest = init(&[
+        ("requirements.txt", "Django\ngunicorn\n"),
+        ("manage.py", ""),
+        ("shop/settings.py", "STATIC_ROOT = 'static'\n"),
+        ("Procfile", procfile),
+    ]);
+    assert_eq!(find_step(&manifest, "collectstatic")["copy"], json!(["."]));
+    assert_eq!(
+        manifest["functions"]["shop"]["command"][2],
+        "python manage.py migrate && exec gunicorn shop.wsgi"
+    );
+}
+
+#[test]
 fn next_project_is_built_and_can_write_its_cache() {
     let package = r#"{"scripts": {"build": "next build", "start": "next start", "prepare": "husky"}, "dependencies": {"next": "16"}}"#;
     let shop = Shop::new(&[

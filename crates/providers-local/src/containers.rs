@@ -283,6 +283,9 @@ pub(crate) fn start_failed(function: &Function, why: &str, tail: &str) -> Error 
     if tail.contains("$PORT") {
         hints.push_str("; $PORT in a command is expanded only by a shell, such as sh -c");
     }
+    if text.contains("permission denied") {
+        hints.push_str("; to write a file, the program's user must own its directory");
+    }
     let hint = if sandbox.read_only_root && text.contains("read-only file system") {
         Some("sandbox.readOnlyRoot forbids writing")
     } else if text.contains("operation not permitted") || text.contains("permission denied") {

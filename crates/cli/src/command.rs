@@ -60,7 +60,7 @@ pub enum Command {
     /// Create a function or application from a template
     New(NewArgs),
 
-    /// Create a hearth.toml from source code, Dockerfiles or a Compose file
+    /// Create a hearth.toml from source code, Dockerfiles or Compose
     Init(InitArgs),
 
     /// Print the library for Python or TypeScript

@@ -40,7 +40,11 @@ pub(super) async fn measure(selection: &Selection, report: &mut Report) -> anyho
 /// Returns the CPU milliseconds of each backup by the node, and of each by restic alone.
 async fn back_up(sandbox: &Sandbox, rounds: usize) -> anyhow::Result<(Vec<f64>, Vec<f64>)> {
     let node = sandbox.node(0);
-    let volume = fill_volume(sandbox).await?;
+    // restic cannot resolve a directory in a container, so it reads a copy.
+    let copy = sandbox.dir().join("copy");
+    let mut cp = Command::new("cp");
+    cp.arg("-a").arg(fill_volume(sandbox).await?).arg(&copy);
+    run(cp).await?;
     tokio::time::sleep(SETTLE_TIME).await;
     let destination = sandbox.dir().join("backups");
     fs::create_dir(&destination)?;
@@ -57,7 +61,7 @@ async fn back_up(sandbox: &Sandbox, rounds: usize) -> anyhow::Result<(Vec<f64>, 
             .env("RESTIC_REPOSITORY", sandbox.dir().join("restic"))
             .env("RESTIC_CACHE_DIR", sandbox.dir().join("cache"))
             .env("RESTIC_PASSWORD", "bench")
-            .current_dir(&volume)
+            .current_dir(&copy)
             .args(arguments);
         command
     };

@@ -222,9 +222,9 @@ async fn upload_counts_once_towards_a_rate_limit_and_is_rejected_before_it_is_st
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_that_is_being_collected_survives_the_shutdown_of_its_node() {
     let scene = Scene::start(&[]).await;
-    let fields = "expect: 100-continue\r\ncontent-length: 200000\r\n";
+    let fields = "expect: 100-continue\r\ncontent-length: 2000000\r\n";
     let (mut stream, _) = scene.send("PUT", fields).await;
-    within(stream.write_all(&vec![7; 199_999])).await.unwrap();
+    within(stream.write_all(&vec![7; 1_999_999])).await.unwrap();
     let is_stored = || async { scene.entry.metric("hearth_buffer_bytes", "").await > 0.0 };
     until("the body is on disk", WAIT_MAX, is_stored).await;
     scene.entry.term();
@@ -237,7 +237,7 @@ async fn upload_that_is_being_collected_survives_the_shutdown_of_its_node() {
     stream.write_all(&[7]).await.unwrap();
     let head = read_until(&mut stream, "\r\n\r\n").await;
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
-    read_until(&mut stream, "200000").await;
+    read_until(&mut stream, "2000000").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::support::{Host, builder};
 
-const RESPOND: &str = r#"printf 'HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}'; cat >/dev/null"#;
+const RESPOND: &str = r#"printf 'HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 51\r\nconnection: close\r\n\r\n{"instance":"%s"}' "$INSTANCE"; cat >/dev/null"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn native_containers_sleep_unless_they_have_a_connection() {
@@ -21,6 +21,7 @@ async fn repeat_engine_containers_sleep_unless_they_have_a_connection() {
 fn connected_server(image: &str, target: &str) -> Value {
     let script = format!(
         r#"trap 'echo got TERM; exit' TERM
+        export INSTANCE=$(cat /proc/sys/kernel/random/uuid)
         nc -l -p 9000 -e sleep 600 &
         until nc {target} -e sh -c 'echo >/tmp/connected; sleep 600'; do sleep 0.1; done &
         until [ -e /tmp/connected ]; do sleep 0.1; done

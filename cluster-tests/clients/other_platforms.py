@@ -18,7 +18,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     """Describes each request, and has nothing at `/missing`."""
 
     def do_POST(self) -> None:
-        digest = hashlib.sha256(self.rfile.read(int(self.headers["content-length"]))).hexdigest()
+        digest = hashlib.sha256(self.rfile.read(int(self.headers.get("content-length", 0)))).hexdigest()
         body = f"{self.command} {self.path} {self.headers['ce-type']} {digest}".encode()
         is_ready = time.monotonic() >= READY_AT
         self.send_response(500 if not is_ready else 404 if self.path == "/missing" else 200)

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::support::{Host, builder};
 
-const RESPOND: &str = r#"printf 'HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: 51\r\nconnection: close\r\n\r\n{"instance":"%s"}' "$INSTANCE"; cat >/dev/null"#;
+const RESPOND: &str = r#"printf 'HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}'; cat >/dev/null"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn native_containers_sleep_unless_they_have_a_connection() {
@@ -21,7 +21,6 @@ async fn repeat_engine_containers_sleep_unless_they_have_a_connection() {
 fn connected_server(image: &str, target: &str) -> Value {
     let script = format!(
         r#"trap 'echo got TERM; exit' TERM
-        export INSTANCE=$(cat /proc/sys/kernel/random/uuid)
         nc -l -p 9000 -e sleep 600 &
         until nc {target} -e sh -c 'echo >/tmp/connected; sleep 600'; do sleep 0.1; done &
         until [ -e /tmp/connected ]; do sleep 0.1; done
@@ -40,7 +39,6 @@ async fn check(runtime: &str) {
     .await;
     let shell = host.image(&[]).await;
     let node_address = "$(echo ${HEARTH_URL#http://} | tr : ' ')";
-    let mut instances = Vec::new();
     for (id, provider) in [
         ("client", connected_server(&shell, "127.0.0.1 9000")),
         (
@@ -54,16 +52,17 @@ async fn check(runtime: &str) {
             json!({"provider": provider, "limits": {"memoryMb": 128}, "scaling": {"sleep": true}});
         let answer = host.call(id, record).await;
         assert!(answer.is_ok(), "{id}: {answer:?}");
-        instances.push((id, answer.instance()));
     }
     let obstacle = "it cannot sleep because it has a connection to 127.0.0.1:9000";
     host.wait_for("client", "scaling", obstacle).await;
     host.wait_for("client", "logs", "got TERM").await;
 
     let asleep = r#""state":"sleeping""#;
-    for (id, instance) in &instances[1..] {
+    for id in ["lambda", "site", "last"] {
         host.wait_for(id, "scaling", asleep).await;
-        assert_eq!(host.node.invoke(id, json!({})).await.instance(), *instance);
+        let answer = host.node.invoke(id, json!({})).await;
+        assert!(answer.is_ok(), "{id}: {answer:?}");
+        assert_eq!(answer.start.as_deref(), Some("warm"), "{id}");
     }
 
     host.wait_for("site", "scaling", asleep).await;

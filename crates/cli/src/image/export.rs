@@ -34,7 +34,7 @@ const REPOSITORY: &str = "hearth/export";
 /// Docker knows up to three compressed forms of a layer, and offers the next when the registry lacks one.
 const PUSHES_MAX: usize = 4;
 const CONNECTIONS_MAX: usize = 64;
-/// The lowest preferred port. The 10,000 ports from here on are below those of outgoing connections.
+/// The lowest preferred port. Outgoing connections do not use the 10,000 ports from here on.
 const PORT_MIN: u16 = 20_000;
 
 /// An image of this machine's engine.

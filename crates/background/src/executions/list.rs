@@ -66,6 +66,10 @@ impl Executions {
                 .scan(delayed::RECORDS, space, filter, after, max)
                 .await?;
         }
+        // An execution leaves the delayed records only when it is due or has ended.
+        if filter.is_delayed == Some(true) {
+            return Ok(waiting);
+        }
         let others = self.scan(EXECUTIONS, space, filter, after, max).await?;
         let mut executions = others.executions;
         let mut next = others.next.max(waiting.next);

@@ -351,6 +351,25 @@ async fn list_merges_delayed_executions_with_the_others() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn list_of_delayed_executions_does_not_scan_the_others() {
+    let (store, [node, _]) = two_nodes(100);
+    let id = delay(&node, "default/f").await.unwrap();
+    let space = Space::default_space();
+    for _ in 0..SCANNED_RECORDS_MAX {
+        let key = execution_key(&space, ExecutionId::at(SystemTime::now() + WEEK));
+        store.put(&key, "?".into(), None).await.unwrap();
+    }
+    let filter = Filter {
+        is_delayed: Some(true),
+        ..Filter::default()
+    };
+    let executions = node.executions();
+    let page = executions.list(&space, &filter, None, 9).await.unwrap();
+    let listed = page.executions.iter().map(|execution| execution.id);
+    assert_eq!((Vec::from_iter(listed), page.next), (vec![id], None));
+}
+
 /// Fails the job of a delivery, and keeps its payload.
 async fn fail(node: &Emitter, id: ExecutionId, fencing_token: u32) {
     let space = Space::default_space();

@@ -201,7 +201,7 @@ fn output_lines(release: &ReleaseView) -> Vec<&str> {
 /// Strips the output quoted in an error if all of it has already been printed.
 fn without_printed_output(release: &ReleaseView) -> &str {
     let error = release.error.as_deref().unwrap_or("unknown error");
-    let Some((cause, quoted)) = error.split_once(QUOTED_OUTPUT) else {
+    let Some((cause, quoted)) = split_quoted_output(error) else {
         return error;
     };
     let printed = output_lines(release).join("\n");
@@ -210,6 +210,18 @@ fn without_printed_output(release: &ReleaseView) -> &str {
     } else {
         error
     }
+}
+
+/// Splits an error into its cause and the output that it quotes, as in `exit code 1, out of memory: OUTPUT`.
+fn split_quoted_output(error: &str) -> Option<(&str, &str)> {
+    if let Some(parts) = error.split_once(QUOTED_OUTPUT) {
+        return Some(parts);
+    }
+    let (_, rest) = error.split_once("exit code ")?;
+    let (exit, quoted) = rest.split_once(": ")?;
+    let cause = error.strip_suffix(quoted)?.strip_suffix(": ")?;
+    // After a semicolon, the colon belongs to another clause.
+    (!exit.contains(';')).then_some((cause, quoted))
 }
 
 fn failure_of(name: &ApplicationName, release: &ReleaseView) -> Failure {
@@ -243,6 +255,20 @@ mod tests {
                 without_printed_output(&failed(error, None, output)),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn traceback_after_an_exit_code_is_not_repeated() {
+        let error = "web: exit code 1: Traceback:\nKeyError: a";
+        let clause = "exit code 1; it said: a";
+        for (error, output, expected) in [
+            (error, "Traceback:\nKeyError: a", "web: exit code 1"),
+            (error, "KeyError: a", error),
+            (clause, "a", clause),
+        ] {
+            let release = failed(error, None, output);
+            assert_eq!(without_printed_output(&release), expected);
         }
     }
 

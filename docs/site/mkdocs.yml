@@ -40,6 +40,7 @@ nav:
       - get-started/install.md
       - get-started/tutorial.md
       - get-started/tour.md
+      - get-started/failover.md
   - Guides:
       - Build:
           - guides/local-development.md

@@ -1,4 +1,4 @@
-//! The commands of README.md, the tour and the pages on retries, workflows and clusters run as they stand, one after the other, as a new user types them.
+//! The commands of the tour and the pages on failover, retries, workflows and clusters run as they stand, one after the other, as a new user types them.
 
 mod client_examples;
 mod databases;
@@ -77,7 +77,7 @@ sudo() {
 }
 "#;
 
-/// Stands in for a reader of the quick start, who waits for the first terminal to react before typing the next command.
+/// Stands in for a reader of the page on failover, who waits for the first terminal to react before typing the next command.
 const READER: &str = r#"wait_for() { until grep -qs "$1" ~/dev.log; do sleep 0.1; done; }
 start() {
   "$@" 2>&1 | tee ~/dev.log &
@@ -105,22 +105,22 @@ struct Block {
 }
 
 #[test]
-fn quick_start_prints_what_the_readme_shows() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md");
+fn commands_of_the_page_on_failover_print_what_it_shows() {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/get-started/failover.md");
     let blocks = blocks(&std::fs::read_to_string(page).expect("read the page"));
-    let quick_start = |language: &str| -> String {
+    let text_of = |language: &str| -> String {
         blocks
             .iter()
-            .filter(|block| block.section == "Quick start" && block.language == language)
+            .filter(|block| block.language == language)
             .map(|block| block.text.as_str())
             .collect()
     };
-    let commands = quick_start("sh").replace("hearth dev", "start hearth dev");
+    let commands = text_of("sh").replace("hearth dev", "start hearth dev");
     assert!(commands.contains("kill -9"), "{commands}");
     let output = run(&format!("{BEGIN}{READER}{commands}"));
     let printed = stable_text(&output);
     let mut rest = printed.as_str();
-    for line in quick_start("text").lines() {
+    for line in text_of("text").lines() {
         let found = rest.split_once(&stable_text(line));
         (_, rest) = found.unwrap_or_else(|| panic!("expected {line:?} in {output}"));
     }
@@ -128,7 +128,7 @@ fn quick_start_prints_what_the_readme_shows() {
     assert!(!after_kill.contains("x-hearth-node: n2"), "{output}");
 
     let template = include_str!("../../../crates/cli/templates/python/main.py");
-    for line in quick_start("python").lines() {
+    for line in text_of("python").lines() {
         assert!(template.contains(line), "the template lacks {line:?}");
     }
 }

@@ -1,5 +1,5 @@
 //! The tutorial, with `hearth dev` on the suite's engine and one machine as production. Its public images are replaced by those of
-//! `scripts/database-images.sh`.
+//! `scripts/database-images.sh`. `scripts/test-tutorial.sh` follows the first steps without containers.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -29,6 +29,10 @@ RUN echo 'def WhiteNoiseMiddleware(get_response): return get_response' > middlew
 /// `cluster init`. `curl` stands in for the DNS record and the certificate of the domain.
 const BEGIN: &str = r#"set -euo pipefail
 exec 2>&1
+# The suite's own virtual environment has Django.
+python3() { :; }
+source() { :; }
+pip() { :; }
 django-admin() { "$python" -m django "$@"; }
 hearth() {
   case $1 in

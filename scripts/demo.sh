@@ -223,7 +223,6 @@ for node in "${nodes[@]}"; do
   echo "$node     http://127.0.0.1:${functions_port[$node]}/invoke   pid ${pid[$node]}, sees ${nodes[*]}"
 done
 
-process_record="{\"functionId\":\"hello\",\"type\":\"process\",\"provider\":{\"command\":[\"$hello\"],\"env\":{\"HOST\":\"127.0.0.1\"}},\"limits\":{\"concurrency\":16}}"
 if [ "$runtime" = native ]; then
   step "Importing the image hello:demo on each node: no Docker and no registry"
   scripts/image-archive.sh "$hello" hello:demo >"$dir/hello.tar"
@@ -236,7 +235,7 @@ if [ "$runtime" = native ]; then
   record='{"functionId":"hello","type":"container","provider":{"image":"hello:demo"},"limits":{"concurrency":16}}'
 else
   step "Registering the function hello through n1: a local command, since this demo may not run containers here"
-  record=$process_record
+  record="{\"functionId\":\"hello\",\"type\":\"process\",\"provider\":{\"command\":[\"$hello\"],\"env\":{\"HOST\":\"127.0.0.1\"}},\"limits\":{\"concurrency\":16}}"
 fi
 echo "$record"
 curl --silent --show-error --fail-with-body --max-time 10 --output "$dir/body" --header 'content-type: application/json' \
@@ -278,20 +277,14 @@ pid=()
 etcd_pid=
 echo "nothing is left running; this took $((SECONDS - built)) s after the build"
 
-step "The same by hand with a process, which needs no root; a terminal for each of the first four"
-cat <<BYHAND
-mkdir -p /tmp/hearth && head -c 32 /dev/urandom | base64 > /tmp/hearth/secret
-etcd --data-dir /tmp/hearth/etcd
-$hearth node --name n1 --data-dir /tmp/hearth/n1 --etcd http://127.0.0.1:2379 --cluster-secret-file /tmp/hearth/secret --allow-process
-$hearth node --name n2 --data-dir /tmp/hearth/n2 --etcd http://127.0.0.1:2379 --cluster-secret-file /tmp/hearth/secret --allow-process --seed 127.0.0.1:7400 \\
-  --functions-listen 127.0.0.1:3010 --events-listen 127.0.0.1:4010 --config-listen 127.0.0.1:4011 --peer-listen 127.0.0.1:7410
-$hearth node --name n3 --data-dir /tmp/hearth/n3 --etcd http://127.0.0.1:2379 --cluster-secret-file /tmp/hearth/secret --allow-process --seed 127.0.0.1:7400 \\
-  --functions-listen 127.0.0.1:3020 --events-listen 127.0.0.1:4020 --config-listen 127.0.0.1:4021 --peer-listen 127.0.0.1:7420
+step "Next steps"
+cat <<TEXT
+Put this build of Hearth on your PATH, in each terminal that you use:
 
-curl 127.0.0.1:4001/v1/spaces/default/functions -H 'content-type: application/json' -d '$process_record'
-curl -i 127.0.0.1:3010/invoke -H 'content-type: application/json' -d '{"function_name":"hello","payload":{"name":"Ada"}}'
-BYHAND
-cat <<'BYHAND'
-pkill -9 -f 'hearth node --name n1'       # or the node that x-hearth-node named
-curl -i 127.0.0.1:3020/invoke -H 'content-type: application/json' -d '{"function_name":"hello","payload":{"name":"Ada"}}'
-BYHAND
+  export PATH="$PWD/target/tools/bin:\$PATH:$(realpath "$(dirname "$hearth")")"
+
+Then follow one of these pages. You need no root or Docker to start.
+
+  docs/get-started/tutorial.md    run a Django app, and add a job, a schedule and a secret
+  docs/get-started/failover.md    start three nodes and kill one yourself
+TEXT

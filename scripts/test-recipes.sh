@@ -11,7 +11,7 @@ unset ARGS MAKEFLAGS
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 out=$PWD/target/recipes
 
-all=(help deps shellcheck docs examples images lint check build client install bench chaos package release image pgo fuzz test-upgrade)
+all=(help deps shellcheck docs examples images lint tutorial check build client install bench chaos package release image pgo fuzz test-upgrade)
 # By .ci/run, and by `make test-all`.
 run_elsewhere=(demo test test-system test-all test-new-etcd test-vm test-recipes)
 # It depends on the day's advisories.
@@ -31,6 +31,8 @@ run() {
   local program
   case $1 in
     images) on_engine 'docker rmi hearth-example-hello; make images; docker image inspect hearth-example-hello' ;;
+    # It leaves the demo's small binary in target/debug, and `check` then restores the complete one.
+    tutorial) CLIPPY=1 scripts/test-tutorial.sh ;;
     check) make check ARGS=architecture:: ;;
     build)
       make build

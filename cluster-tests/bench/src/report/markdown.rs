@@ -43,7 +43,7 @@ pub(super) fn ours(row: &Row) -> String {
 }
 
 /// The reference's result with its name, if the row has them.
-pub(super) fn reference(row: &Row, is_against_build: bool) -> Option<String> {
+fn reference(row: &Row, is_against_build: bool) -> Option<String> {
     let value = number(row.reference?);
     let label = if is_against_build {
         Some("other build")
@@ -69,7 +69,7 @@ fn cells(row: &Row, is_against_build: bool) -> [String; 6] {
 }
 
 /// Hearth's result divided by the reference's, with its confidence interval.
-pub(super) fn ratio(row: &Row) -> String {
+fn ratio(row: &Row) -> String {
     match (row.ratio, row.interval) {
         (Some(ratio), Some([low, high])) => format!("{ratio:.2} ({low:.2} to {high:.2})"),
         (Some(ratio), None) => format!("{ratio:.2}"),

@@ -23,18 +23,17 @@ const END: &str = "<!-- End of the results. -->\n";
 /// The lines of the README's table: a title, and the rows whose references the line shows. Hearth's result comes from the first row.
 /// The README shows the lines of a group together or not at all, so that it never shows only the favourable one.
 #[rustfmt::skip]
-const SUMMARY: [&[(&str, &[&str])]; 5] = [
+const SUMMARY: [&[(&str, &[&str])]; 4] = [
     &[
         ("HTTPS calls with a token, through any of three nodes, to a warm container", &["main_nginx_c64_rps", "main_traefik_c64_rps"]),
         ("Median latency of those calls at half load", &["main_nginx_paced_p50"]),
     ],
-    &[("Empty background jobs, with etcd, 75 at once", &["jobs_etcd_rps"])],
+    &[("Empty background jobs, with etcd", &["jobs_etcd_rps"])],
     &[("Workflow steps, with etcd", &["steps_etcd_rps"])],
     &[
         ("After a node is killed: time until calls succeed", &["peer_kill_first_success_ms"]),
         ("After a node is killed: time until its queued work resumes", &["takeover_etcd_first_s"]),
     ],
-    &[("Private memory of an idle node, without etcd and spare sandboxes", &["idle_private_mib"])],
 ];
 
 /// What the documentation needs of a run's `results.json`.
@@ -123,25 +122,17 @@ impl Results {
                 .map(|(title, names)| self.summary_line(title, names));
             lines.collect::<Option<Vec<_>>>()
         });
-        let titles = ["Measurement", "Hearth", "In the same run", "Ratio"];
+        let titles = ["Measurement", "Hearth", "In the same run"];
         let table = markdown::format_table(titles, groups.flatten());
         format!("{}\n\n{table}", self.origin())
     }
 
     /// Returns `None` if the first row was not measured.
-    fn summary_line(&self, title: &str, names: &[&str]) -> Option<[String; 4]> {
+    fn summary_line(&self, title: &str, names: &[&str]) -> Option<[String; 3]> {
         let ours = markdown::ours(self.row(names[0])?);
-        let (references, ratios): (Vec<_>, Vec<_>) = names
-            .iter()
-            .filter_map(|name| self.row(name))
-            .filter_map(|row| Some((markdown::reference(row, false)?, markdown::ratio(row))))
-            .unzip();
-        Some([
-            title.to_owned(),
-            ours,
-            references.join("; "),
-            ratios.join("; "),
-        ])
+        let rows = names.iter().filter_map(|name| self.row(name));
+        let comparisons: Vec<_> = rows.filter_map(comparison).collect();
+        Some([title.to_owned(), ours, comparisons.join("; ")])
     }
 
     fn origin(&self) -> String {
@@ -152,6 +143,16 @@ impl Results {
             self.commit
         )
     }
+}
+
+/// A row's ratio in words. It leaves out the reference's median, because the ratio of two medians can differ from the row's ratio.
+fn comparison(row: &Row) -> Option<String> {
+    let label = Headline::find(&row.name)?.reference.label()?;
+    let ratio = row.ratio?;
+    Some(match row.interval {
+        Some([low, high]) if (low..=high).contains(&1.0) => format!("on a par with {label}"),
+        _ => format!("{ratio:.2} times {label}'s"),
+    })
 }
 
 /// Replaces the generated part of a page. Returns `None` if the page has none.
@@ -224,6 +225,17 @@ mod tests {
         };
         assert_eq!(count(&[]), 2);
         assert_eq!(count(&["takeover_etcd_first_s"]), 0);
+    }
+
+    #[test]
+    fn readme_claims_a_difference_only_if_the_interval_excludes_one() {
+        let words = |ours: &[f64]| {
+            let row = Row::paired("steps_etcd_rps", ours, &[100.0; 3], "steps/s");
+            comparison(&row).unwrap()
+        };
+        assert_eq!(words(&[70.0, 127.0, 130.0]), "on a par with Restate");
+        assert_eq!(words(&[149.0, 150.0, 151.0]), "1.50 times Restate's");
+        assert_eq!(words(&[49.0, 50.0, 51.0]), "0.50 times Restate's");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Installs the client libraries of cluster-tests/clients and Go, as locked there, into target/clients; nothing when they are there already.
+# package.json stays on TypeScript 5 because openapi-typescript needs it, and tests two old Event Gateway SDKs on purpose.
 #
 # usage: scripts/clients.sh
 set -euo pipefail

@@ -22,8 +22,8 @@ use super::{function, progress};
 /// The row of this part.
 pub(super) const NAME: &str = "logs_tail_kb";
 
-/// Prints a megabyte, and then runs the program in `$0`.
-const SCRIPT: &str = r#"seq -f 'line %093.0f' 10000; echo last line; exec "$0" serve"#;
+/// Prints 800 kB, which an instance may write in one second, and then runs the program in `$0`.
+const SCRIPT: &str = r#"seq -f 'line %093.0f' 8000; echo last line; exec "$0" serve"#;
 
 /// A TCP relay that counts the bytes of the server.
 struct CountingRelay {

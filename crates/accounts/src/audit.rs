@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -198,7 +199,7 @@ impl AuditLog {
                 let page = self.0.store.list_page(&prefix, Some(&start), compared_max);
                 page.await?
             }
-            None => self.read_all().await?,
+            None => self.read_newest(&ids, compared_max).await?,
         };
         let mut found: Vec<_> = with_ids(stored)
             .filter(|(id, _)| ids.contains(id))
@@ -221,18 +222,24 @@ impl AuditLog {
     }
 
     async fn read_all(&self) -> Result<Vec<Entry>, Error> {
-        let mut all: Vec<Entry> = Vec::new();
+        self.read_newest(&(0..u128::MAX), usize::MAX).await
+    }
+
+    /// Reads at least the newest `len` entries of each space within `ids`. The result may include others too.
+    async fn read_newest(&self, ids: &Range<u128>, len: usize) -> Result<Vec<Entry>, Error> {
+        let mut read: Vec<Entry> = Vec::new();
         loop {
-            let after = all.last().map(|last| last.key.as_str());
+            let last_key = read.last().map(|last| last.key.clone());
+            let after = last_key.max(key_to_skip_to(&read, ids, len));
             let page = self
                 .0
                 .store
-                .list_page(entry::PREFIX, after, SCAN_PAGE_LEN)
+                .list_page(entry::PREFIX, after.as_deref(), SCAN_PAGE_LEN)
                 .await?;
             let is_last = page.len() < SCAN_PAGE_LEN;
-            all.extend(page);
+            read.extend(page);
             if is_last {
-                return Ok(all);
+                return Ok(read);
             }
         }
     }
@@ -263,6 +270,20 @@ impl Pending {
 /// Truncates text to the size limit of an audit field.
 pub fn shortened(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
+}
+
+/// Returns the key up to which a scan can skip within the space that it has reached: to the newest entry within `ids`, or
+/// to the end once it has `len` of these entries or has passed them all.
+fn key_to_skip_to(read: &[Entry], ids: &Range<u128>, len: usize) -> Option<String> {
+    let last = read.last()?;
+    let prefix = &last.key[..=last.key.rfind('/')?];
+    let is_wanted = |stored: &Entry| {
+        stored.key.starts_with(prefix) && entry::id_of(&stored.key).is_some_and(|id| id < ids.end)
+    };
+    let first_index = read.len().checked_sub(len);
+    let first = first_index.and_then(|index| read.get(index));
+    let is_done = first.is_some_and(is_wanted) || entry::id_of(&last.key)? < ids.start;
+    Some(entry::key_in(prefix, if is_done { 0 } else { ids.end }))
 }
 
 fn with_ids(stored: Vec<Entry>) -> impl Iterator<Item = (u128, Entry)> {

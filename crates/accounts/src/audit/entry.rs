@@ -159,7 +159,12 @@ pub(super) fn prefix_of(space: Option<&Space>) -> String {
 }
 
 pub(super) fn record_key(space: Option<&Space>, id: u128) -> String {
-    format!("{}{:032x}", prefix_of(space), !id)
+    key_in(&prefix_of(space), id)
+}
+
+/// The key of an ID under a prefix from [`prefix_of`].
+pub(super) fn key_in(prefix: &str, id: u128) -> String {
+    format!("{prefix}{:032x}", !id)
 }
 
 /// The id in a key.

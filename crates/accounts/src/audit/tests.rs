@@ -195,3 +195,39 @@ async fn search_by_email_continues_past_entries_of_others() {
         assert_eq!(paths(&log, filter).await, ["3", "2", "1", "0"]);
     }
 }
+
+#[tokio::test]
+async fn pages_of_the_cluster_are_complete_without_reading_all_entries() {
+    const PAGE_LEN: usize = 700;
+    let log = log_of(&store(), 10_000);
+    let operator = Caller::operator();
+    let count = 4 * SCAN_PAGE_LEN;
+    for number in 0..count {
+        let space = match number % 500 {
+            0 => "alpha",
+            1 => "zebra",
+            _ => "team",
+        };
+        log.record(request(&operator, space, &number.to_string(), 200));
+    }
+    log.flush().await.unwrap();
+
+    let mut filter = AuditFilter::default();
+    let mut found = Vec::new();
+    let mut end = u128::MAX;
+    loop {
+        let read = log.read_newest(&(0..end), PAGE_LEN).await.unwrap();
+        assert!(read.len() < 3 * SCAN_PAGE_LEN, "{} entries", read.len());
+        let page = log.list(&filter, PAGE_LEN).await.unwrap();
+        found.extend(page.entries.into_iter().map(|entry| entry.path));
+        let Some(next) = page.next else {
+            break;
+        };
+        end = parse_id(&next).unwrap();
+        filter.after = Some(next);
+    }
+
+    let expected: Vec<_> = (0..count).rev().map(|number| number.to_string()).collect();
+    assert_eq!(found, expected);
+    assert_eq!(log.read_all().await.unwrap().len(), count);
+}

@@ -75,6 +75,7 @@ pub fn decide(demand: &Demand, up: u32, cost: f64, now: Seconds) -> Decision {
             decision.next_call = Some(due.end - REGULAR_TOLERANCE);
             reason = Reason::RegularCall;
         }
+        let worth_keeping = || is_up.then(|| worth_until(level, cost, now)).flatten();
         let kept_until = match regular {
             Some(due) if now >= due.start => Some(due.end),
             Some(due) => {
@@ -83,10 +84,10 @@ pub fn decide(demand: &Demand, up: u32, cost: f64, now: Seconds) -> Decision {
                 if due.is_sure {
                     (is_up && is_cheap).then_some(due.end)
                 } else {
-                    worth_until(level, cost, now).filter(|_| is_up)
+                    worth_keeping()
                 }
             }
-            None => worth_until(level, cost, now).filter(|_| is_up),
+            None => worth_keeping(),
         };
         let is_next = index == demand.busy_levels();
         let is_expected = is_next && demand.overflow_probability() >= OVERFLOW_PROBABILITY_MIN;

@@ -8,7 +8,8 @@ use futures_util::future::join_all;
 use peer_requests::{Error, PeerRequest, Peers, Rejection};
 use protocol::time::duration_ms;
 use protocol::{Component, Effect, ErrorCode, Failure, FunctionId, NodeId, Space};
-use tokio::time::{Instant, sleep};
+use support::Backoff;
+use tokio::time::Instant;
 
 use crate::actor_table::ActorTable;
 use crate::executor;
@@ -16,7 +17,7 @@ use crate::instances::restart::{Phase, RestartReport, RestartRequest};
 use crate::requests::RestartFunction;
 use crate::router::RouteTable;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PAUSES: Backoff = Backoff::capped(Duration::from_millis(20), Duration::from_millis(250));
 
 /// How long a node may not respond. This outlasts a pause, and the time that gossip needs to report a dead node.
 const UNHEARD_MAX: Duration = Duration::from_secs(15);
@@ -87,6 +88,7 @@ impl Restarts {
                 ..NodeProgress::new(Some(peer.id), peer.name)
             });
         }
+        let mut pauses = PAUSES;
         loop {
             let mut polls = Vec::new();
             for node in &mut nodes {
@@ -105,7 +107,7 @@ impl Restarts {
             if nodes.iter().all(|node| node.outcome.is_some()) {
                 return nodes.into_iter().filter_map(NodeProgress::finish).collect();
             }
-            sleep(POLL_INTERVAL).await;
+            pauses.sleep().await;
         }
     }
 

@@ -3,6 +3,7 @@ use std::assert_matches;
 use cluster::membership::scripted::member;
 use providers::Error as ProviderError;
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::*;
 use crate::fixtures::{TestNode, node_id, until};
@@ -63,6 +64,18 @@ async fn old_instance_serves_until_its_replacement_is_ready() {
     assert_eq!(outcomes, [restarted(1)]);
     assert_matches!(&node.provider.up()[..], [new] if *new != old);
     assert_eq!(node.provider.counts().starts, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_finishes_soon_after_a_quick_start() {
+    let node = warm_node().await;
+    node.provider.delay_starts(Duration::from_millis(10));
+    let begun = Instant::now();
+
+    assert_eq!(restart(&node).await, [restarted(1)]);
+
+    let elapsed = begun.elapsed();
+    assert!(elapsed < Duration::from_millis(200), "{elapsed:?}");
 }
 
 #[tokio::test(start_paused = true)]

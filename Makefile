@@ -53,7 +53,7 @@ audit: ## Looks for advisories about the dependencies; needs the network
 fuzz: ## Fuzzes each parser of foreign bytes for five minutes: make fuzz ARGS="--seconds 60 TARGET"
 	scripts/fuzz.sh $(ARGS)
 
-bench: ## Compares Hearth with nginx, Traefik, HAProxy, BullMQ and Restate in 25 minutes: make bench ARGS="--help"
+bench: ## Compares Hearth with nginx, Traefik, HAProxy, BullMQ and Restate in 30 minutes: make bench ARGS="--help"
 	scripts/bench.sh $(ARGS)
 
 chaos: ## Kills nodes, stores, links and disks under load, and writes a report: make chaos ARGS="--minutes 5 --scenarios all"
